@@ -600,8 +600,11 @@ impl Membership {
         // A round needs at least one node, or no vote would report why it failed.
         let nodes = if nodes.is_empty() { NodeSet::from_bits(1) } else { nodes };
         let more = self.rules.quorum.needed().saturating_sub(self.rules.quorum.total() / 2 + 1);
-        Quorum::of_members(members.names().len(), more, nodes, self.views.current)
-            .expect("1 to 9 members, each configured once")
+        let quorum = Quorum::of_members(members.names().len(), more, nodes, self.views.current)
+            .expect("1 to 9 members, each configured once");
+
+        let follows_removal = members.generation() > 1 && !members.has_newcomer();
+        if follows_removal { quorum.after_removal() } else { quorum }
     }
 
     /// Plans the restart of a stuck set (`RPRIMARIES BEGIN`).

@@ -108,7 +108,7 @@ impl ExtendTally {
 
     /// Whether a quorum has answered, but disagrees, so that the verdict depends on the others.
     pub fn is_split(&self) -> bool {
-        let is_open = self.extended().len() < self.quorum.needed() && self.lacking().len() < self.quorum.blocking();
+        let is_open = self.extended().len() < self.quorum.needed() && self.lacking().len() < self.quorum.denying();
         is_open && self.answered().len() >= self.quorum.needed()
     }
 
@@ -143,7 +143,7 @@ impl ExtendTally {
     fn decide(&self, validity: Option<Validity>) -> Option<ExtendVerdict> {
         if self.extended().len() >= self.quorum.needed() && validity.is_some() {
             Some(ExtendVerdict::Extended)
-        } else if self.lacking().len() >= self.quorum.blocking() {
+        } else if self.lacking().len() >= self.quorum.denying() {
             Some(ExtendVerdict::Lost)
         } else if self.is_complete() {
             Some(ExtendVerdict::NoQuorum)

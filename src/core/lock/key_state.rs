@@ -89,7 +89,7 @@ impl KeyState {
     /// A proxy of version 0.2 or 0.3 renews a lock by writing the client's value with a new random suffix, so its
     /// records with the same value may belong to this acquisition.
     pub fn rules_out(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> bool {
-        Self::lacking(inspect, quorum, record) >= quorum.blocking()
+        Self::lacking(inspect, quorum, record) >= quorum.denying()
     }
 
     /// Returns the latest record of each acquisition that may be held, and its time to live.
@@ -109,7 +109,7 @@ impl KeyState {
         let candidate = |replicas: &[(AdoptedRecord, Duration)]| {
             let latest = replicas.last()?;
             let lacking = Self::lacking(inspect, quorum, &latest.0);
-            let may_be_held = lacking < quorum.blocking() && replicas.len() + lacking >= quorum.needed();
+            let may_be_held = lacking < quorum.denying() && replicas.len() + lacking >= quorum.needed();
             may_be_held.then(|| latest.clone())
         };
         grants.filter_map(candidate).collect()

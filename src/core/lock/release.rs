@@ -103,7 +103,7 @@ impl ReleaseTally {
     fn decide(&self) -> Option<ReleaseVerdict> {
         if self.deleted().len() >= self.quorum.needed() {
             Some(ReleaseVerdict::Released)
-        } else if self.lacking.len() >= self.quorum.blocking() {
+        } else if self.lacking.len() >= self.quorum.denying() {
             Some(ReleaseVerdict::NotHeld)
         } else if self.is_complete() {
             Some(ReleaseVerdict::NoQuorum)

@@ -132,7 +132,7 @@ impl RepairTally {
     /// Whether too many primaries lacked the record for a quorum. That alone is [no reason](super::DeleteReason) to delete
     /// the rest.
     pub fn is_gone(&self) -> bool {
-        self.lacking().len() >= self.quorum.blocking()
+        self.lacking().len() >= self.quorum.denying()
     }
 
     /// The primaries on which the record can be written.

@@ -106,6 +106,8 @@ impl fmt::Debug for NodeSet {
 pub struct Quorum {
     needed: u8,
     total: u8,
+    /// Whether a removal has left an even number of members, so that a bare majority of the previous ones is no quorum.
+    has_shrunk: bool,
     /// The members of the set that this proxy has configured, and so can send requests to. This is all of them, except
     /// while its configuration and the set's membership differ.
     nodes: NodeSet,
@@ -142,7 +144,7 @@ impl Quorum {
     /// simulation detects the resulting violations.
     #[doc(hidden)]
     pub const fn unsound(needed: u8, total: u8) -> Self {
-        Self { needed, total, nodes: NodeSet::from_bits((1 << total) - 1), generation: 0 }
+        Self { needed, total, has_shrunk: false, nodes: NodeSet::from_bits((1 << total) - 1), generation: 0 }
     }
 
     pub const fn needed(self) -> usize {
@@ -158,6 +160,17 @@ impl Quorum {
         self.total() - self.needed() + 1
     }
 
+    /// Returns how many primaries must lack a record to show that its lock is not held. A removed member that may have
+    /// granted it counts like a silent one.
+    pub const fn denying(self) -> usize {
+        self.blocking() + self.has_shrunk as usize
+    }
+
+    #[must_use]
+    pub const fn after_removal(self) -> Self {
+        Self { has_shrunk: self.total.is_multiple_of(2), ..self }
+    }
+
     /// Returns the configured members, in configuration order.
     pub fn nodes(self) -> impl Iterator<Item = NodeId> {
         self.nodes.iter()
@@ -167,14 +180,20 @@ impl Quorum {
     pub const fn to_bits(self) -> u64 {
         let [low, high] = self.nodes.0.to_le_bytes();
         let [a, b, c, d] = self.generation.to_le_bytes();
-        u64::from_le_bytes([self.needed, self.total, low, high, a, b, c, d])
+        u64::from_le_bytes([self.needed, self.total << 1 | self.has_shrunk as u8, low, high, a, b, c, d])
     }
 
     /// The inverse of [`to_bits`](Self::to_bits).
     pub const fn from_bits(bits: u64) -> Self {
         let [needed, total, low, high, a, b, c, d] = bits.to_le_bytes();
         let nodes = NodeSet(u16::from_le_bytes([low, high]));
-        Self { needed, total, nodes, generation: u32::from_le_bytes([a, b, c, d]) }
+        Self {
+            needed,
+            total: total >> 1,
+            has_shrunk: total & 1 == 1,
+            nodes,
+            generation: u32::from_le_bytes([a, b, c, d]),
+        }
     }
 
     /// Returns the number of the set's members that are missing from this proxy's configuration. They receive no

@@ -122,6 +122,11 @@ impl Coordinator {
                     membership_backoff = MembershipBackoff::default();
                     true
                 }
+                // The waiters ahead may have got their permits meanwhile, and so been counted twice.
+                Decided::Held if reserved > 0 => match Box::pin(self.yield_to_others(request, rank, client)).await {
+                    ControlFlow::Continue(permits) => permits < std::mem::replace(&mut reserved, permits),
+                    ControlFlow::Break(decided) => return decided,
+                },
                 Decided::Held if request.kind.is_fenced() => {
                     // A refused attempt raises the counter too. Clients that poll would keep outbidding a distant winner.
                     self.hints.read_first.insert(hints::hash_keys([request.resource()]));

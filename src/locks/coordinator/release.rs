@@ -306,16 +306,28 @@ impl Coordinator {
     /// it would be copied by one. This must run before the client receives the grant, so that the client's release is
     /// ordered after it.
     pub(super) fn follow_up(&self, key: &KeyAttempt, token: &Token) {
-        let until = self.clock.now().after(self.longest());
         for (id, found) in key.round.follow_up() {
             let Ok(previous) = Token::of_record(found) else { continue };
-            let successor =
-                Some(Box::new(operation::Successor { token: token.clone(), ttl: Some(key.round.window.ttl) }));
-            let resource = key.resource.clone();
-            let release =
-                operation::Release { resource, token: previous, until, notice: None, successor, ticket: None };
-            self.nodes[id.index()].submit(release.into(), self.rules.node_timeout);
+            let successor = operation::Successor { token: token.clone(), ttl: Some(key.round.window.ttl) };
+            self.replace_token(id, (&key.resource, &previous), successor);
         }
+    }
+
+    pub(super) fn replace_token(
+        &self,
+        node: NodeId,
+        (resource, token): (&Resource, &Token),
+        successor: operation::Successor,
+    ) {
+        let release = operation::Release {
+            resource: resource.clone(),
+            token: token.clone(),
+            until: self.clock.now().after(self.longest()),
+            notice: None,
+            successor: Some(Box::new(successor)),
+            ticket: None,
+        };
+        self.nodes[node.index()].submit(release.into(), self.rules.node_timeout);
     }
 
     /// Deletes the lock's record, if it holds `token`, on the primaries in `targets`. Does not wait for the replies.

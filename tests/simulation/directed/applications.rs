@@ -109,7 +109,10 @@ fn no_reader_passes_a_writer_that_repeats_its_wait() {
             (2_000, Run(Client { kind: Kind::Shared, owner: Some(2), proxy, ..package })),
         ];
         expect(&sites(7_000, events), |world| {
-            (0..3).map(|grant| world.ledger.request_of(grant).client.owner).eq([None, Some(1), Some(2)])
+            let granted_at = |owner| {
+                world.requests().find(|it| it.is_granted() && it.client.owner == Some(owner)).map(|it| it.answered)
+            };
+            granted_at(1).is_some() && granted_at(1) < granted_at(2)
         });
     }
 }

@@ -4,7 +4,7 @@ use super::{HOLDER, ONCE, expect, rival, without};
 use crate::clients::{Client, Kind, Renewal};
 use crate::hosts::{A, ABC, B, C, P0, P1, P2, PROXIES};
 use crate::oracles::Oracle;
-use crate::schedule::Event::{Alone, Call, Cut, Freeze, Isolate, Pause, Run, Slow, Start, Step, Stop};
+use crate::schedule::Event::{Alone, Call, ChangeMembers, Cut, Freeze, Isolate, Pause, Run, Slow, Start, Step, Stop};
 use crate::schedule::How::{Crash, Wipe};
 use crate::schedule::{EVER, Event, Ms, Schedule};
 
@@ -85,4 +85,37 @@ fn a_proxy_that_did_not_watch_refutes_no_step() {
     expect(&schedule.with(|it| it.late = P1), |world| {
         world.granted_at(1).is_none() && world.excused(Oracle::Pauses) > 0
     });
+}
+
+#[test]
+fn a_bare_majority_outlives_the_removal_of_a_granter() {
+    for kind in KINDS {
+        let holder = Client { kind, ttl: 10_000, renewal: Renewal::Plain, hold: (12_000, 12_000), ..ONCE };
+        let events = [(0, Run(holder)), (1_000, Call(C, "DEL lock#0")), (1_000, ChangeMembers(B | C, PROXIES))];
+        expect(&routine(14_000, events), |world| {
+            world.truth.sets[0].listed == B | C && world.ledger.grants[0].released.is_some()
+        });
+    }
+}
+
+#[test]
+fn a_restart_waits_for_the_replacement_of_an_owners_previous_token() {
+    let previous = Call(C, "SET lock#0 owner-1:0123456789012345678901234567890123456789 PX 60000");
+    let events = [(0, Run(Client { owner: Some(1), ..HOLDER })), alone(100, previous)];
+    expect(&routine(20_000, events), |world| world.counted("take_over") > 0);
+}
+
+#[test]
+fn a_frozen_proxy_gives_no_used_place_back() {
+    let waiter = Client { proxy: 1, wait: 20_000, hold: (3_000, 3_000), ..ONCE };
+    let owner = Client { proxy: 0, owner: Some(1), hold: (0, 0), ..waiter };
+    let events = [
+        (0, Run(waiter)),
+        (1_500, Run(owner)),
+        alone(1_600, Freeze(P0, 4_000)),
+        (2_700, Run(waiter)),
+        (4_000, Run(waiter)),
+        (4_500, Run(Client { proxy: 1, ..owner })),
+    ];
+    expect(&routine(12_000, events), |world| world.held() == 5);
 }

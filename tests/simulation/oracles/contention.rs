@@ -235,13 +235,13 @@ impl World {
             };
             let is_unheard = |it: &Request| if it.lacks_notices || null.lacks_notices { 2 * PATIENCE } else { 0 };
             let excuse = Excuse::first([
+                (blocks(&|key| self.was_held(null, key) || self.met_failing_winner(null, key)), Excuse::FailingWinner),
                 (
                     blocks(&|key| self.was_held(null, key) || self.was_blocked(null, key, is_lasting)),
                     Excuse::LastingRecords,
                 ),
                 (self.processes[null.process].settings.attempts < ATTEMPTS_DEFAULT, Excuse::AttemptsLimited),
                 (blocks(&|key| self.was_blocked(null, key, is_multi)), Excuse::FailingMultiLock),
-                (blocks(&|key| self.was_held(null, key) || self.met_failing_winner(null, key)), Excuse::FailingWinner),
                 (self.met_waiter(id, lingers), Excuse::ProxyInTrouble),
                 (self.met_waiter(id, is_unheard), Excuse::NoNotices),
             ]);
@@ -281,7 +281,7 @@ impl World {
         blocked != NONE && (listed & !blocked & !null.absent).count() < needed
     }
 
-    /// Whether an attempt that was not granted had records on a majority.
+    /// Whether an attempt on one key that was not granted had records on a majority.
     fn met_failing_winner(&self, null: &Request, key: Key) -> bool {
         let Some(lock) = self.ledger.locks.get(&key) else { return false };
         let records = lock.all_records().filter(|it| null.overlaps(it.from, it.until + null.round_trip));
@@ -289,7 +289,9 @@ impl World {
             let same = lock.all_records().filter(|it| Token::grant_in(&it.value) == Token::grant_in(&one.value));
             same.count() >= self.truth.sets[lock.set].majority()
         };
-        records.filter(|it| self.ledger.grant_of(&it.value).is_none()).any(is_on_majority)
+        records
+            .filter(|it| self.ledger.grant_of(&it.value).is_none() && Token::keys_of(&it.value) == 1)
+            .any(is_on_majority)
     }
 
     /// `lag` is the time that the news of a waiter's arrival or departure may take.

@@ -14,8 +14,9 @@ use super::repair::Repairable;
 use crate::coordinator::Coordinator;
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{DeleteReason, Moment, Quorum, RepairTally, SafetyBounds};
+use crate::lock::{DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
 use crate::log::text;
+use crate::primary::operation::Successor;
 use crate::set::Primaries;
 use crate::set::health::{Cause, Obstacle};
 
@@ -76,7 +77,7 @@ impl Uneven {
             return None;
         }
         if found.may_be_held_for().is_none() {
-            return self.check_stray(&found, read.quorum, asked);
+            return self.check_stray(&found, read.quorum, asked).await;
         }
 
         self.stray_since = None;
@@ -90,20 +91,39 @@ impl Uneven {
 
     /// A holder's granters keep its record, and every quorum has one of them. So no client relies on a record that a
     /// quorum lacks after its attempt must have ended.
-    fn check_stray(mut self, found: &RepairTally, quorum: Quorum, asked: Moment) -> Option<Self> {
+    async fn check_stray(mut self, found: &RepairTally, quorum: Quorum, asked: Moment) -> Option<Self> {
         let Repairable { coordinator, resource, token } = &self.lock;
         self.stray_since.take_if(|(_, view)| *view != quorum);
         let (since, _) = *self.stray_since.get_or_insert((coordinator.clock.now(), quorum));
 
-        // A member that has another token of its owner does not count as lacking it, so this may take several reads.
-        let has_attempt_ended = asked.since(since) > coordinator.rules.bounds().outlast(SafetyBounds::ROUND);
-        if !has_attempt_ended || found.lacking().len() < quorum.needed() {
+        if asked.since(since) <= coordinator.rules.bounds().outlast(SafetyBounds::ROUND) {
             return Some(self);
         }
 
         let nodes = found.keeping(Duration::ZERO);
+        if found.lacking().len() < quorum.needed() {
+            self.complete_take_over(nodes).await;
+            return Some(self);
+        }
         coordinator.submit_releases(nodes.iter(), (resource, token), DeleteReason::NoValidityLeft, WakeWaiters::No);
         None
+    }
+
+    /// Replaces the stray if its owner holds the lock with another token. A previous grant may rely on it, so it is not deleted.
+    async fn complete_take_over(&self, nodes: NodeSet) {
+        let Repairable { coordinator, resource, token } = &self.lock;
+        let Some(owner) = Token::owner_in(token.as_bytes()).filter(|_| !token.is_shared()) else { return };
+        let seen = coordinator.holders_of(resource).await.inspect;
+        let ttl = seen.remaining().and_then(|left| Ttl::from_millis(left.as_millis().try_into().ok()?));
+
+        if let Some(Ok(holder)) = seen.holder().map(Token::of_record)
+            && holder != *token
+            && Token::owner_in(holder.as_bytes()) == Some(owner)
+        {
+            for node in nodes.iter() {
+                coordinator.replace_token(node, (resource, token), Successor { token: holder.clone(), ttl });
+            }
+        }
     }
 }
 

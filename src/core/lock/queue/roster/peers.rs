@@ -126,8 +126,12 @@ impl Peers {
         let listed = listed.filter(|waiter| waiter.owner == Some(owner)).map(|waiter| waiter.arrival);
         let kept = self.kept.get(&owner).filter(|(_, until)| now < *until).map(|(arrival, _)| *arrival);
 
-        let is_unused = |arrival: &Arrival| !self.served.iter().any(|(other, at)| *other == owner && arrival <= at);
+        let is_unused = |arrival: &Arrival| !self.is_used(owner, *arrival);
         listed.filter(is_unused).min().map(Arrival::just_after).or_else(|| kept.filter(is_unused))
+    }
+
+    pub(super) fn is_used(&self, owner: OwnerHash, arrival: Arrival) -> bool {
+        self.served.iter().any(|(other, at)| *other == owner && arrival <= *at)
     }
 
     pub(super) fn depart(&mut self, Departure { owner, arrival, kept_for }: Departure, now: Moment) {
