@@ -24,6 +24,7 @@ pub(crate) const PERMITS: u16 = 2;
 
 /// A client's behaviour. By default it takes a lock once, and releases it immediately. A pair of times is a range.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "its habits are independent")]
 pub(crate) struct Client {
     pub(crate) seed: u64,
     /// While that proxy is down, it uses another one of the same set.
@@ -162,8 +163,8 @@ impl Actor {
         for left in (0..=self.client.repeats).rev() {
             if self.client.spread > 0 {
                 self.client.lock = first + self.random.below(self.client.spread + 1);
-// As in the packages, each acquisition has an owner of its own.
-self.client.owner = self.client.owner.map(|owner| owner + 1_000);
+                // As in the packages, each acquisition has an owner of its own.
+                self.client.owner = self.client.owner.map(|owner| owner + 1_000);
             }
             if let Some(held) = self.take().await {
                 if self.client.nested > 0 {

@@ -110,14 +110,14 @@ pub(crate) fn explain(schedule: &Schedule, violation: &Violation) -> String {
 pub(crate) fn tell(schedule: &Schedule, lock: Option<usize>, until: Ms) -> String {
     let (mut schedule, (_, mut lines)) = (schedule.clone(), history::record(|| run(schedule)));
     // An RMLOCK also depends on the neighbours of its lock.
-let is_near = |other: usize| lock.is_some_and(|lock| lock.abs_diff(other) <= 2);
-lines.retain(|line| line.at <= until && line.lock.is_none_or(is_near));
+    let is_near = |other: usize| lock.is_some_and(|lock| lock.abs_diff(other) <= 2);
+    lines.retain(|line| line.at <= until && line.lock.is_none_or(is_near));
     let most = support::from_environment("REDLOCK_LINES").and_then(|most| most.try_into().ok()).unwrap_or(100);
     schedule.events.truncate(EVENTS / 10);
     let mut text = format!("{schedule}\n");
     for Line { at, text: line, lock: other } in &lines[lines.len().saturating_sub(most)..] {
         let other = other.filter(|other| Some(*other) != lock).map(|it| format!(" [lock {it}]")).unwrap_or_default();
-writeln!(text, "{at:>7}  {line}{other}").expect("a string takes any text");
+        writeln!(text, "{at:>7}  {line}{other}").expect("a string takes any text");
     }
     text
 }

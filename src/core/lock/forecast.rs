@@ -25,25 +25,6 @@ impl Forecast {
         self.free_at[node.index()] = free_at;
     }
 
-    /// Fills in the primaries whose expiry time is unknown with the times from `previous`, the forecast of an earlier
-    /// attempt.
-    #[must_use]
-    pub fn or(mut self, previous: &Self) -> Self {
-        for (free_at, previous) in self.free_at.iter_mut().zip(previous.free_at) {
-            *free_at = free_at.or(previous);
-        }
-        self
-    }
-
-    /// Keeps only the expiry times after `now`.
-    #[must_use]
-    pub fn later_than(mut self, now: Moment) -> Self {
-        for free_at in &mut self.free_at {
-            *free_at = free_at.filter(|free_at| *free_at > now);
-        }
-        self
-    }
-
     /// Returns when the key will be free on a quorum, or `None` if too few primaries have reported an expiry.
     pub fn quorum_at(&self, quorum: Quorum) -> Option<Moment> {
         let mut known = [Moment::from_micros(0); PRIMARIES];

@@ -134,7 +134,7 @@ struct Waiter<W> {
     state: State,
     turns: Turns,
     /// Whether an earlier waiter has made null a true reply.
-    has_met_waiter: bool,
+    has_met_rival: bool,
     is_owner_served: bool,
     handle: W,
 }
@@ -196,10 +196,10 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         self.context.now = now.max(self.context.now);
     }
 
-    /// Sets the members' Unix time in microseconds, if it is known, and the round trip to them.
-    pub fn set_members(&mut self, median: Option<u64>, round_trip: Duration) {
+    /// Sets the members' Unix time in microseconds and the round trip to them, as far as they are known.
+    pub fn set_members(&mut self, median: Option<u64>, round_trip: Option<Duration>) {
         self.context.arrivals.tick(median, self.context.now);
-        self.context.round_trip = round_trip;
+        self.context.round_trip = round_trip.unwrap_or(self.context.round_trip);
     }
 
     /// Existing waiters are not affected.
@@ -245,7 +245,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
         let state = State::Awake;
         let waiter =
-            Waiter { names, rank, arrival, state, turns, has_met_waiter: false, is_owner_served: false, handle };
+            Waiter { names, rank, arrival, state, turns, has_met_rival: false, is_owner_served: false, handle };
         self.waiters.insert(rank.id, waiter);
         self.reserve(rank.id);
         Ok(rank.id)
@@ -431,8 +431,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
                     .filter(|(at, _)| *at > self.context.now),
             );
             line.is_settled |= step == Step::Sleep && line.is_head(id);
-            waiter.has_met_waiter =
-                waiter.has_met_waiter || matches!(line.obstacle(waiter.rank, &self.context), Obstacle::Waiter(_));
+            waiter.has_met_rival =
+                waiter.has_met_rival || matches!(line.obstacle(waiter.rank, &self.context), Obstacle::Waiter(_));
         }
         self.sync_all(&names);
         step

@@ -117,5 +117,7 @@ fn a_frozen_proxy_gives_no_used_place_back() {
         (4_000, Run(waiter)),
         (4_500, Run(Client { proxy: 1, ..owner })),
     ];
-    expect(&routine(12_000, events), |world| world.held() == 5);
+    expect(&routine(12_000, events), |world| {
+        world.granted_at(5).is_some() && world.granted_at(5) < world.granted_at(6)
+    });
 }

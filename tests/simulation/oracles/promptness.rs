@@ -56,11 +56,12 @@ impl World {
             let may_leave_sign =
                 waiter.is_troubled || self.processes[waiter.process].has_failed(waiter.asked, self.now);
             let has_sign = request.client.kind == Kind::Shared && may_leave_sign;
-            
-// Between its turns it waits for a key that is held, if only by other readers.
-let common = waiter.client.keys().filter(|key| request.client.locks().contains(&key.lock));
-let awaited_until = common.flat_map(|key| self.record_ends(waiter, key)).max().unwrap_or(0).min(waiter.answered);
-self.turn_end(other).max(awaited_until).saturating_add(if has_sign { SIGN } else { 0 })
+
+            // Between its turns it waits for a key that is held, if only by other readers.
+            let common = waiter.client.keys().filter(|key| request.client.locks().contains(&key.lock));
+            let awaited_until =
+                common.flat_map(|key| self.record_ends(waiter, key)).max().unwrap_or(0).min(waiter.answered);
+            self.turn_end(other).max(awaited_until).saturating_add(if has_sign { SIGN } else { 0 })
         };
         let is_earlier = |(other, waiter): &(usize, &Request)| {
             self.best_place(*other) <= request.asked + waiter.tolerance(request)

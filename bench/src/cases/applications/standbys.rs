@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use support::{ByteClient, Sites};
+use support::{ByteClient, Sites, Value};
 use tokio::time::sleep;
 
 use super::{PROXIES, Row, call, connect, take};
@@ -15,7 +15,7 @@ const SAMPLES: usize = 21;
 const SETTLING: Duration = Duration::from_secs(4);
 
 /// Measures for `span` without the waiters, and then with them.
-pub(super) async fn rows(sites: &Sites, span: Duration) -> [Row; 4] {
+pub(super) async fn rows(sites: &Sites, span: Duration) -> [Row; 5] {
     let mut holders = join_all((0..2 * PROXIES).map(|number| connect(sites, number))).await;
     let mut tokens = Vec::new();
     for lock in 0..LOCKS {
@@ -36,14 +36,17 @@ pub(super) async fn rows(sites: &Sites, span: Duration) -> [Row; 4] {
 
     let mut after_release = Vec::new();
     for lock in 0..SAMPLES {
+        sleep(Duration::from_millis(200)).await;
         let released = Instant::now();
-        call(&mut holders[lock], &format!("RUNLOCK shard:{lock} {}", tokens[lock])).await;
+        let reply = call(&mut holders[lock], &format!("RUNLOCK shard:{lock} {}", tokens[lock])).await;
+        assert_eq!(reply, Value::Integer(1), "the holder has kept its lock");
         after_release.push(grant_after(released, &mut waiters[lock]).await);
     }
     let after_expiry = join_all((0..SAMPLES).map(|number| follow_expiry(sites, number))).await;
 
     [
-        [format!("{LOCKS} idle waiters: further commands a second on a primary"), format!("{:.0}", waiting - renewing)],
+        [format!("commands a second on a primary that renews {LOCKS} locks"), format!("{renewing:.0}")],
+        ["with an idle waiter for each".to_owned(), format!("{waiting:.0}")],
         ["free locks refused beside them".to_owned(), refused.to_string()],
         ["from a release to its waiter's grant, median".to_owned(), format!("{:.1} ms", median(after_release))],
         ["from an expiry to its waiter's grant, median".to_owned(), format!("{:.1} ms", median(after_expiry))],

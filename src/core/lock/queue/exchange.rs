@@ -166,7 +166,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         match notice {
             OlderNotice::Waiting => older.note(resource.clone(), *now),
             OlderNotice::KeptOut => {
-                older.record_blocked_writer(resource.clone(), (sender, node), position, enough, *now)
+                older.record_blocked_writer(resource.clone(), (sender, node), position, enough, *now);
             }
             OlderNotice::LetIn => {
                 older.remove_blocked_writer(resource, (sender, node));

@@ -39,7 +39,7 @@ enum Handover {
 #[derive(Debug)]
 struct KeptOut {
     writer: WaiterId,
-    is_reported: bool,
+    reports: u64,
     report_at: Moment,
 }
 
@@ -136,12 +136,12 @@ impl Remote {
         has_readers: bool,
         context: &mut Context,
     ) {
-        if self.kept_out.take_if(|it| Some(it.writer) != writer).is_some_and(|it| it.is_reported) {
+        if self.kept_out.take_if(|it| Some(it.writer) != writer).is_some_and(|it| it.reports > 0) {
             context.chores.push(Chore::TellOlder(name.resource.clone(), OlderNotice::LetIn));
         }
         if let Some(writer) = writer.filter(|_| has_readers) {
             let report_at = context.now.after(QUEUE_RETRY_FIRST);
-            self.kept_out.get_or_insert(KeptOut { writer, is_reported: false, report_at });
+            self.kept_out.get_or_insert(KeptOut { writer, reports: 0, report_at });
         }
     }
 
@@ -177,11 +177,12 @@ impl Remote {
         }
 
         if let Some(kept_out) = self.kept_out.as_mut().filter(|it| it.report_at <= now) {
-            if !kept_out.is_reported || context.senders.has_older(now) {
+            // A proxy of 0.6 whose readers never wait is not heard. It believes the notice for five seconds.
+            if kept_out.reports.is_multiple_of(3) {
                 context.chores.push(Chore::TellOlder(resource(), OlderNotice::KeptOut));
             }
-            context.chores.extend(kept_out.is_reported.then(|| Chore::PutUpSign(resource())));
-            kept_out.is_reported = true;
+            context.chores.extend((kept_out.reports > 0).then(|| Chore::PutUpSign(resource())));
+            kept_out.reports += 1;
             kept_out.report_at = now.after(QUEUE_RETRY_MAX);
         }
     }

@@ -71,7 +71,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     }
 
     pub fn has_met_waiter(&self, id: WaiterId) -> bool {
-        self.waiters.get(&id).is_some_and(|waiter| waiter.has_met_waiter)
+        self.waiters.get(&id).is_some_and(|waiter| waiter.has_met_rival)
     }
 
     /// Returns why the last attempt on the keys that a waiter reserves had no quorum.

@@ -47,7 +47,12 @@ impl Coordinator {
 
     fn do_chores(self: &Arc<Self>) {
         let has_capacity = self.can_admit_immediately();
-        let chores = self.change_queues(|queues| queues.handle_timeout(has_capacity));
+        let (median, round_trip) = (self.median_clock(), self.round_trip());
+        let chores = self.queues.change(|queues| {
+            queues.set_members(median, Some(round_trip));
+            queues.handle_timeout(has_capacity)
+        });
+
         let is_batched = chores.len() > UNBATCHED && !self.queues.read(Queues::has_older_proxies);
         let mut batch = Vec::new();
 
@@ -79,10 +84,10 @@ impl Coordinator {
             if self.admit_until(&presence, &locks[..1], deadline).await.is_ok() {
                 let records = self.read_holders(locks).await;
                 self.queues.change(|queues| {
-                    locks.iter().zip(records).for_each(|(lock, it)| queues.handle_idle_poll(lock, it))
+                    locks.iter().zip(records).for_each(|(lock, it)| queues.handle_idle_poll(lock, it));
                 });
             }
         };
-        join_all(locks.chunks(PERMITS_PER_READ.into()).map(|locks| poll(locks))).await;
+        join_all(locks.chunks(PERMITS_PER_READ.into()).map(poll)).await;
     }
 }

@@ -117,7 +117,7 @@ impl NoticeReceiver for Coordinator {
             NoticeKind::Queue(notice) => self.queues.change(|queues| queues.handle_notice(&resource, &notice)),
             NoticeKind::Alive(beat) => self.queues.change(|queues| queues.handle_heartbeat(sender, beat)),
             NoticeKind::Resend(asked) if asked == self.rules.sender => {
-                self.queues.change(Queues::handle_resend_request)
+                self.queues.change(Queues::handle_resend_request);
             }
             NoticeKind::Released => self.queues.change(|queues| queues.handle_release_notice(&resource, sender, node)),
             NoticeKind::Waiting => older(OlderNotice::Waiting),

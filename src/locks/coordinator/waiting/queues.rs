@@ -126,7 +126,9 @@ impl Drop for WaitQueues {
 impl Coordinator {
     /// Like [`WaitQueues::change`], for an event that needs the members' time.
     pub(super) fn change_queues<R>(&self, change: impl FnOnce(&mut Queues) -> R) -> R {
-        let (median, round_trip) = (self.median_clock(), self.round_trip());
+        let median = self.median_clock();
+        // While there are waiters, the chores keep the round trip up to date, which spares each handover that work.
+        let round_trip = (!self.queues.knows_waiters()).then(|| self.round_trip());
         self.queues.change(|queues| {
             queues.set_members(median, round_trip);
             change(queues)
