@@ -165,7 +165,7 @@ impl ProxyOptions {
     }
 }
 
-/// A proxy process. Dropping it kills the process.
+/// A proxy process. Dropping it kills the process, and fails the test if its log has a panic.
 #[derive(Debug)]
 pub struct Proxy {
     binary: PathBuf,
@@ -201,6 +201,7 @@ impl Proxy {
         let log = Log::follow(process.child().stderr.take().expect("its standard error is piped"), None);
         let status = process.wait_exit().await;
         log.wait_for_end();
+        log.assert_no_panic();
         (status, log.text())
     }
 
@@ -302,6 +303,7 @@ impl Proxy {
     /// Kills the proxy if it is running, and starts it again with the same port and options and an empty log.
     pub async fn restart(&mut self) {
         self.process.kill();
+        self.log.assert_no_panic();
         let launched = launch(&self.binary, self.port, &self.options).await;
         (self.process, self.log) =
             launched.unwrap_or_else(|| panic!("port {} is taken, the proxy cannot come back to it", self.port));
@@ -335,6 +337,13 @@ impl Proxy {
     /// Returns the proxy's resource usage.
     pub fn footprint(&self) -> Footprint {
         self.process.footprint()
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        self.process.kill();
+        self.log.assert_no_panic();
     }
 }
 

@@ -21,6 +21,8 @@ struct Lines {
     kept: VecDeque<String>,
     forgotten: u64,
     ended: bool,
+    /// The first line that reports a panic. It is never dropped.
+    panic: Option<String>,
 }
 
 impl Log {
@@ -45,6 +47,9 @@ impl Log {
 
     fn push(&self, line: String) {
         self.lines(|lines| {
+            if lines.panic.is_none() && line.contains(" panicked") {
+                lines.panic = Some(line.clone());
+            }
             if lines.kept.len() == LINES_KEPT {
                 lines.kept.pop_front();
                 lines.forgotten += 1;
@@ -73,9 +78,26 @@ impl Log {
 
     /// Waits for EOF on the pipe, which may still hold output after the process has exited.
     pub(super) fn wait_for_end(&self) {
+        self.wait_up_to(TIMEOUT);
+    }
+
+    fn wait_up_to(&self, limit: Duration) {
         let started = Instant::now();
-        while !self.lines(|lines| lines.ended) && started.elapsed() < TIMEOUT {
+        while !self.lines(|lines| lines.ended) && started.elapsed() < limit {
             thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Fails the test if the process, which has ended, has reported a panic.
+    pub(super) fn assert_no_panic(&self) {
+        if thread::panicking() {
+            return;
+        }
+
+        // A wrapper's child may keep the pipe open.
+        self.wait_up_to(Duration::from_secs(1));
+        if let Some(line) = self.lines(|lines| lines.panic.take()) {
+            panic!("the proxy has reported a panic: {line}\n{}", self.text());
         }
     }
 
