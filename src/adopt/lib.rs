@@ -9,7 +9,8 @@
 //!
 //! `one_key` implements the commands, `lua` interprets scripts, `scripts` caches their texts by digest, and `deferred`
 //! handles their writes to other keys. `hash_value` stores a re-entrant lock, and `redisson` has what is particular to
-//! that library. `survey` lists the locks that could be adopted, and `pending` moves them.
+//! that library. `survey` lists the locks that could be adopted, `pending` moves them, and `refusals` finds what the
+//! move would break.
 //!
 //! This crate does no I/O and reads no clock.
 
@@ -21,6 +22,7 @@ mod lua;
 mod one_key;
 mod pending;
 mod redisson;
+mod refusals;
 mod scripts;
 mod survey;
 
@@ -38,8 +40,9 @@ pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, is_hash_command, writes};
-pub use self::pending::SWITCH_PREFIX;
+pub use self::pending::{SWITCH_PREFIX, SwitchKeys};
 pub use self::redisson::{Renewals, Watchdog};
+pub use self::refusals::Refusals;
 pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};
 pub use self::survey::{RelayedCall, Survey, Surveyed, Verdict};
 use crate::limits::{KEYS_PER_COMMAND, WAITER_RETRY_MS};

@@ -36,3 +36,9 @@ pub const WAITER_RETRY_MS: RangeInclusive<i64> = 20..=1_000;
 pub const SURVEYED_PATTERNS: usize = 512;
 /// Maximum number of databases that are listed for each.
 pub const SURVEYED_DATABASES: usize = 16;
+/// Maximum number of scripts without a known text that are remembered for each.
+pub const SURVEYED_SCRIPTS: usize = 8;
+/// Maximum number of a pending pattern's lock names whose databases the proxies compare.
+pub const COMPARED_NAMES: usize = 512;
+/// Maximum number of lock scripts that a proxy passes to the others when it shuts down.
+pub const HANDED_OVER_SCRIPTS: usize = 64;

@@ -12,7 +12,7 @@ use redlock_resp::{CommandError, Head, NextWord, Words, parse_integer as integer
 
 use crate::hash_value::HashValue;
 use crate::hashes::hash_keys;
-use crate::limits::{LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED};
+use crate::limits::{HANDED_OVER_SCRIPTS, LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED};
 use crate::lua::{self, Access, Invocation, KeyTemplate, Lua, NAME_PART_BYTES};
 use crate::one_key::{HeldKey, KeyChange, OneKey};
 use crate::{Adopt, SHOWN_BYTES, shown};
@@ -212,6 +212,19 @@ impl ScriptTexts {
     /// `NOSCRIPT`.
     pub fn knows(&self, digest: ScriptDigest) -> bool {
         self.find(digest, |_| ()).is_some()
+    }
+
+    /// Returns the newest scripts that look like lock code, or have run on a lock.
+    pub fn lock_scripts(&self) -> Vec<Bytes> {
+        let mut texts = Vec::new();
+        for cache in [&self.loaded, &self.relayed] {
+            let (scripts, order) = &*cache.0.read().unwrap_or_else(PoisonError::into_inner);
+            let newest = order.iter().rev().filter_map(|digest| scripts.get(digest));
+            let of_locks = newest.filter(|script| script.is_lock_code || script.parsed.0.get().is_some());
+            texts.extend(of_locks.filter_map(|script| script.text.clone()));
+        }
+        texts.truncate(HANDED_OVER_SCRIPTS);
+        texts
     }
 
     /// Whether the script is known to run a hash command on a key that `matters`, given its index in `KEYS` if known.

@@ -4,16 +4,19 @@
 //! not hide a rare one. Judging a call evaluates it. That is done for fewer still, and for each with a larger number than its
 //! pattern has had, since that may be the longest ttl.
 
+mod uses;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use redlock_core::lock::Owner;
-use redlock_resp::{CommandError, NextWord, Words, parse_integer};
+use redlock_resp::{CommandError, Head, NextWord, Words, parse_integer};
 
-use crate::limits::{SCRIPT_BYTES, SURVEYED_DATABASES, SURVEYED_PATTERNS};
-use crate::{Adopt, HeldKey, Instruction, KeyChange, SHOWN_BYTES, ScriptTexts};
+use self::uses::{Awaited, Use, spares_holder};
+use crate::limits::{SCRIPT_BYTES, SURVEYED_DATABASES, SURVEYED_PATTERNS, SURVEYED_SCRIPTS};
+use crate::{Adopt, HeldKey, Instruction, KeyChange, LockCode, SHOWN_BYTES, ScriptDigest, ScriptTexts};
 
 /// This many first calls of a pattern or a script are judged.
 const FIRST_CALLS: u32 = 32;
@@ -45,6 +48,8 @@ pub struct Survey {
     lock_calls: Sampler,
     /// The calls of scripts that are not known as lock code.
     script_calls: Sampler,
+    deletions: Sampler,
+    awaited: Awaited,
 }
 
 /// Counts calls by a hash of their kind.
@@ -57,6 +62,11 @@ impl Default for Sampler {
 }
 
 impl Sampler {
+    fn sample_key(&self, key: &[u8]) -> Option<u32> {
+        let start = key.first_chunk().copied().map_or(0, u32::from_le_bytes);
+        self.sample(start.into(), LOCK_SAMPLING, LOCK_SAMPLING)
+    }
+
     /// Returns for how many calls this one stands, if it is among the `first` or then one in `interval`.
     fn sample(&self, kind: u64, first: u32, interval: u32) -> Option<u32> {
         let call = self.0[(kind.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as usize].fetch_add(1, Ordering::Relaxed);
@@ -74,6 +84,9 @@ pub struct Surveyed {
     pub library: Option<&'static str>,
     pub verdict: Verdict,
     largest_number: i64,
+    uses: BTreeSet<Use>,
+    /// The scripts whose text was not known when they were called.
+    unseen: Vec<ScriptDigest>,
 }
 
 /// Whether adoption would accept lock code. The greatest verdict on a pattern's calls is the pattern's.
@@ -81,7 +94,7 @@ pub struct Surveyed {
 pub enum Verdict {
     #[default]
     Accepted,
-    /// A script's text has not passed the proxy, so it may not be a lock at all.
+    /// A script's text has not passed the proxy, which would answer `NOSCRIPT`.
     Unseen,
     Refused(String),
 }
@@ -97,29 +110,68 @@ pub struct RelayedCall<'a> {
 
 impl Survey {
     /// Returns the patterns, and whether further ones did not fit.
-    pub fn patterns(&self) -> (BTreeMap<Vec<u8>, Surveyed>, bool) {
-        (self.lock().clone(), self.is_incomplete.load(Ordering::Relaxed))
+    pub fn patterns(&self, texts: &ScriptTexts) -> (BTreeMap<Vec<u8>, Surveyed>, bool) {
+        let mut patterns = self.lock().clone();
+        for found in patterns.values_mut() {
+            found.conclude(texts);
+        }
+        (patterns, self.is_incomplete.load(Ordering::Relaxed))
     }
 
     /// Begins a period, whose first lock commands are all noted.
     pub fn begin_period(&self) {
-        self.lock_calls.0.iter().for_each(|calls| calls.store(0, Ordering::Relaxed));
+        self.lock_calls.0.iter().chain(&self.deletions.0).for_each(|calls| calls.store(0, Ordering::Relaxed));
     }
 
     /// Returns for how many calls of lock code this one on `key` stands, if it is to be noted.
     pub fn sample_lock(&self, key: &[u8]) -> Option<u32> {
-        let start = key.first_chunk().copied().map_or(0, u32::from_le_bytes);
-        self.lock_calls.sample(start.into(), LOCK_SAMPLING, LOCK_SAMPLING)
+        self.lock_calls.sample_key(key)
+    }
+
+    /// Notes a relayed request that is no lock code, if it uses a key that was recently taken.
+    #[inline]
+    pub fn note_other(&self, head: &Head, request: &[u8]) {
+        if !self.awaited.is_empty()
+            && let Some(used) = Use::of(head)
+        {
+            self.note_use(used, request);
+        }
+    }
+
+    fn note_use(&self, used: Use, request: &[u8]) {
+        let mut words = Words::of(request);
+        words.next(0);
+        let NextWord::Word(key) = words.next(SHOWN_BYTES) else { return };
+
+        // A lock may be released long after its acquisition, or through another proxy.
+        let is_noted =
+            self.awaited.remove(&key, used) || used == Use::Delete && self.deletions.sample_key(&key).is_some();
+        if !is_noted || used == Use::Overwrite && spares_holder(words) {
+            return;
+        }
+        if let Some(found) = self.lock().get_mut(&suggest(&key)) {
+            found.uses.insert(used);
+        }
     }
 
     /// Notes a call that is lock code on `key`, and stands for this many.
     pub fn note_lock(&self, key: &[u8], call: &RelayedCall<'_>, calls: u32) {
+        self.awaited.insert(key);
         let number = call.largest_number();
+        let is_script =
+            !matches!(Words::of(call.request).next(5), NextWord::Word(name) if !name.eq_ignore_ascii_case(b"eval"));
+        let is_pending = call.adopt.is_some_and(|adopt| adopt.is_pending(key));
         let is_judged = self.update(key, call, |found| {
             found.calls += u64::from(calls);
             let is_larger = number > found.largest_number;
             found.largest_number = found.largest_number.max(number);
-            is_larger || found.calls <= FIRST_CALLS.into() || found.calls.is_multiple_of(SAMPLING.into())
+            // The operator has said that these are locks.
+            found.uses.extend(is_pending.then_some(Use::Guarded));
+            let may_be_first_release = is_script && !found.uses.contains(&Use::Guarded);
+            is_larger
+                || may_be_first_release
+                || found.calls <= FIRST_CALLS.into()
+                || found.calls.is_multiple_of(SAMPLING.into())
         });
         if is_judged == Some(true)
             && let Some(words) = call.words()
@@ -136,7 +188,7 @@ impl Survey {
         self.script_calls.sample(start, FIRST_CALLS, SAMPLING)
     }
 
-    /// Notes a [sampled](Self::sample_script) script if it is unseen, or if its key or its library suggests a lock.
+    /// Notes a [sampled](Self::sample_script) script if it is unseen, or if its key is listed or may be a lock's.
     pub fn note_script(&self, call: &RelayedCall<'_>, calls: u32) {
         let words = call.words().unwrap_or_default();
         let [_, _, count, key, ..] = &words[..] else { return };
@@ -145,7 +197,8 @@ impl Survey {
         }
         let judged = call.judge(key, &words);
         let library = library(key, &words);
-        if judged.0 == Verdict::Unseen || library == Some("Redisson") || lock_word_in(key).is_some() {
+        let is_listed = self.lock().contains_key(&suggest(key));
+        if is_listed || judged.unseen.is_some() || library == Some("Redisson") || lock_word_in(key).is_some() {
             self.update(key, call, |found| {
                 found.calls += u64::from(calls);
                 found.add(judged, library);
@@ -179,15 +232,54 @@ impl Survey {
 }
 
 impl Surveyed {
-    fn add(&mut self, (verdict, ttl_ms): (Verdict, Option<u64>), library: Option<&'static str>) {
-        // A client sends the text after `NOSCRIPT`, so a lock that was seen being taken is no longer unseen.
-        self.longest_ttl_ms = self.longest_ttl_ms.max(ttl_ms);
-        self.verdict = match std::mem::take(&mut self.verdict).max(verdict) {
-            Verdict::Unseen if self.longest_ttl_ms.is_some() => Verdict::Accepted,
-            verdict => verdict,
-        };
-        self.library = self.library.or(library);
+    /// Returns why the keys may be no locks, unless they were used as locks.
+    pub fn doubt(&self) -> Option<&'static str> {
+        let has = |used| self.uses.contains(&used);
+        if self.longest_ttl_ms.is_none() {
+            Some("no ttl was seen, and it may be no lock")
+        } else if has(Use::Guarded) || self.library.is_some() || is_named_as_lock(&self.example) {
+            None
+        } else if has(Use::Overwrite) {
+            Some("its keys are overwritten, as data is")
+        } else if has(Use::Read) {
+            Some("its keys are read, as cached data is")
+        } else {
+            (!has(Use::Delete)).then_some("no release was seen, and it may be no lock")
+        }
     }
+
+    fn add(&mut self, judged: Judged, library: Option<&'static str>) {
+        self.longest_ttl_ms = self.longest_ttl_ms.max(judged.ttl_ms);
+        self.verdict = std::mem::take(&mut self.verdict).max(judged.verdict);
+        self.library = self.library.or(library);
+        self.uses.extend(judged.used);
+        if let Some(digest) = judged.unseen.filter(|digest| !self.unseen.contains(digest)) {
+            self.unseen.truncate(SURVEYED_SCRIPTS - 1);
+            self.unseen.push(digest);
+        }
+    }
+
+    /// Completes the verdict with what is known by now. A client sends a script's text only after `NOSCRIPT`.
+    fn conclude(&mut self, texts: &ScriptTexts) {
+        if self.verdict != Verdict::Accepted {
+            return;
+        }
+
+        if self.uses.contains(&Use::Data) {
+            self.verdict = Verdict::Refused("its keys are used as data, with commands such as INCR or MGET".into());
+        } else if self.unseen.iter().any(|digest| !texts.knows(*digest)) {
+            self.verdict = Verdict::Unseen;
+        }
+    }
+}
+
+/// What one call shows.
+#[derive(Default)]
+struct Judged {
+    verdict: Verdict,
+    ttl_ms: Option<u64>,
+    used: Option<Use>,
+    unseen: Option<ScriptDigest>,
 }
 
 impl RelayedCall<'_> {
@@ -213,35 +305,54 @@ impl RelayedCall<'_> {
         }
     }
 
-    /// Returns the verdict on the call if `key` were adopted, and the ttl that it asks for.
-    fn judge(&self, key: &[u8], words: &[Bytes]) -> (Verdict, Option<u64>) {
+    /// Judges the call as if `key` were pending, and then adopted.
+    fn judge(&self, key: &[u8], words: &[Bytes]) -> Judged {
         let patterns = Arc::new([suggest(key).into()]);
-        let adopt = Adopt { patterns, pending_count: 0, ..self.adopt.cloned().unwrap_or_default() };
+        let adopt = Adopt { patterns, pending_count: 1, ..self.adopt.cloned().unwrap_or_default() };
         // A script that is sent with its call must not evict those that clients have loaded.
         let scratch = ScriptTexts::default();
         let has_text = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"eval"));
         let judge = || -> Result<_, CommandError> {
+            if let Some(renewals) = adopt.read_renewals(words, usize::MAX, &scratch) {
+                return renewals.map(|_| Judged { used: Some(Use::Guarded), ..Judged::default() });
+            }
+
             let code = adopt.read(words, usize::MAX, if has_text { &scratch } else { self.texts })?;
             if code.instructions.contains(&Instruction::UnknownScript) {
-                return Ok((Verdict::Unseen, None));
+                return Ok(Judged { unseen: words.get(1).and_then(|it| ScriptDigest::parse(it)), ..Judged::default() });
             }
-            let mut ttl_ms = None;
-            if let KeyChange::Take(value, asked_ms) = code.evaluate(None, Some(0))?.change {
-                Owner::of_value(&value)?;
-                ttl_ms = asked_ms;
-            }
-            // Any argument may be the holder's value.
-            for value in words.iter().skip(2) {
-                let on_held = code.evaluate(Some(&HeldKey::by_value(value.clone(), 0)), Some(0));
-                if let Ok(KeyChange::Renew(asked_ms)) = on_held.map(|evaluated| evaluated.change) {
-                    ttl_ms = ttl_ms.max(Some(asked_ms));
-                }
-            }
-            // An absolute expiry shows no ttl, since the time is not known here.
-            Ok((Verdict::Accepted, ttl_ms.filter(|ttl_ms| *ttl_ms < 1 << 40)))
+            judge_code(&code)
         };
-        judge().unwrap_or_else(|error| (Verdict::Refused(reason(error)), None))
+        judge().unwrap_or_else(|error| Judged { verdict: Verdict::Refused(reason(error)), ..Judged::default() })
     }
+}
+
+fn judge_code(code: &LockCode) -> Result<Judged, CommandError> {
+    let mut judged = Judged::default();
+    let on_free = code.evaluate(None, Some(0))?;
+    if let KeyChange::Take(value, asked_ms) = on_free.change {
+        Owner::of_value(&value)?;
+        judged.ttl_ms = asked_ms;
+        judged.used = on_free.count_change.map(|_| Use::Guarded);
+    }
+
+    let change_of = |value: &[u8]| {
+        let on_held = code.evaluate(Some(&HeldKey::by_value(Bytes::copy_from_slice(value), 0)), Some(0));
+        on_held.map_or(KeyChange::Nothing, |evaluated| evaluated.change)
+    };
+    let spares_others = change_of(b"\0another holder") == KeyChange::Nothing;
+    for change in code.arguments().map(change_of) {
+        if let KeyChange::Renew(asked_ms) = change {
+            judged.ttl_ms = judged.ttl_ms.max(Some(asked_ms));
+        }
+        if spares_others && matches!(change, KeyChange::Renew(_) | KeyChange::Release) {
+            judged.used = Some(Use::Guarded);
+        }
+    }
+
+    // An absolute expiry shows no ttl, since the time is not known here.
+    judged.ttl_ms.take_if(|ttl_ms| *ttl_ms >= 1 << 40);
+    Ok(judged)
 }
 
 fn reason(error: CommandError) -> String {
@@ -262,6 +373,15 @@ fn library(key: &[u8], words: &[Bytes]) -> Option<&'static str> {
 fn lock_word_in(name: &[u8]) -> Option<usize> {
     let find = |word: &[u8]| name.windows(word.len()).position(|part| part.eq_ignore_ascii_case(word));
     find(b"lock").or_else(|| find(b"mutex"))
+}
+
+/// Unlike [`lock_word_in`], this leaves out words such as `blocked` and `lockout`.
+fn is_named_as_lock(name: &[u8]) -> bool {
+    let is_lock = |word: &[u8]| {
+        let is_other = [&b"block"[..], b"unblock", b"clock", b"unlock"].iter().any(|other| word.starts_with(other));
+        !is_other && [&b"lock"[..], b"locks", b"mutex"].iter().any(|end| word.ends_with(end))
+    };
+    name.to_ascii_lowercase().split(|byte| !byte.is_ascii_alphabetic()).any(is_lock)
 }
 
 /// Returns a pattern that matches `key`. A star replaces each part with a digit, and everything after a part such as

@@ -68,6 +68,8 @@ pub enum LockCommand {
     Rlocks(Rlocks),
     /// `RLOCKS ADOPTION [pattern]`: lists the locks that are relayed, and the proxies that have the pattern.
     Adoption(Option<Bytes>),
+    /// `RLOCKS ADOPTION pattern SWITCH | CLEAR`.
+    Switch(Box<adopt::SwitchChange>),
     /// Forcibly releases a lock, whichever client holds it.
     Rbreak(Rbreak),
     /// A command, script or transaction on an adopted key.
@@ -87,9 +89,12 @@ impl LockCommand {
             Self::Rmlock(Rmlock { resources, .. })
             | Self::Rmunlock(Rmunlock { resources, .. })
             | Self::Rmextend(Rmextend { resources, .. }) => Resources::Several(resources.clone()),
-            Self::Rprimaries | Self::CheckPrimaries | Self::ApplyPrimaries(_) | Self::Rlocks(_) | Self::Adoption(_) => {
-                Resources::None
-            }
+            Self::Rprimaries
+            | Self::CheckPrimaries
+            | Self::ApplyPrimaries(_)
+            | Self::Rlocks(_)
+            | Self::Adoption(_)
+            | Self::Switch(_) => Resources::None,
         }
     }
 
@@ -104,7 +109,7 @@ impl LockCommand {
             Self::Rmextend(_) => rextend::RMEXTEND.name,
             Self::Rinspect(_) => rinspect::RINSPECT.name,
             Self::Rprimaries | Self::CheckPrimaries | Self::ApplyPrimaries(_) => rprimaries::RPRIMARIES.name,
-            Self::Rlocks(_) | Self::Adoption(_) => rlocks::RLOCKS.name,
+            Self::Rlocks(_) | Self::Adoption(_) | Self::Switch(_) => rlocks::RLOCKS.name,
             Self::Rbreak(_) => rbreak::RBREAK.name,
             Self::Adopted(command) => command.name(),
         }

@@ -31,6 +31,8 @@ pub const ADOPTED_LOOKUPS: usize = 100;
 pub const PEERS: usize = 4_096;
 /// Interval at which a proxy repeats its patterns. It is forgotten after three.
 pub const PEER_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a proxy waits for its primaries, when it is asked whether a pending pattern can be switched.
+pub const SWITCH_CHECK_TIME: Duration = Duration::from_secs(5);
 /// Maximum number of scripts for which other proxies are being asked.
 pub const SCRIPT_LOOKUPS: usize = 8;
 /// Maximum number of configured keys and patterns of adopted locks.

@@ -9,6 +9,7 @@ mod rights;
 use bytes::Bytes;
 
 pub use self::rights::{Denied, Patterns, Rights};
+use crate::command::adopt::SwitchChange;
 use crate::command::table::{self, Action, LocalCommand, LockVerb};
 use crate::command::{
     CommandError, CommandLimits, Effect, LockCommand, Rbreak, Relayed, Rextend, Rinspect, Rlock, Rlocks, Rmextend,
@@ -154,6 +155,9 @@ fn lock_command(verb: LockVerb, arguments: &[Bytes], limits: &CommandLimits) -> 
         LockVerb::Rlocks => match arguments {
             [word] | [word, _] if word.eq_ignore_ascii_case(b"adoption") => {
                 Ok(LockCommand::Adoption(arguments.get(1).cloned()))
+            }
+            [word, pattern, action] if word.eq_ignore_ascii_case(b"adoption") => {
+                SwitchChange::parse(pattern, action, limits.key_bytes).map(|change| LockCommand::Switch(change.into()))
             }
             _ => Rlocks::parse(arguments, limits).map(LockCommand::Rlocks),
         },

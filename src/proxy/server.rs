@@ -136,7 +136,7 @@ impl Server {
 
         let mut shutdown = std::pin::pin!(shutdown);
         tokio::select! {
-            () = settle(&primaries, &notices, config.connect_timeout) => {}
+            () = prepare(&service, &primaries, &notices, config.connect_timeout) => {}
             () = &mut shutdown => return Ok(()),
         }
         let mut tasks = JoinSet::new();
@@ -300,6 +300,12 @@ fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Optio
     tasks
 }
 
+/// Waits for what the first client needs. That includes the switches, which the upstream may have lost.
+async fn prepare(service: &Service, primaries: &Primaries, notices: &NoticeListeners, limit: Duration) {
+    settle(primaries, notices, limit).await;
+    let _ = timeout(limit, service.switches.read_all()).await;
+}
+
 /// Starts the tasks for adopted locks. A proxy without patterns takes part too, since the others must know of it.
 fn start_adoption(service: &Service) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
@@ -308,6 +314,7 @@ fn start_adoption(service: &Service) -> JoinSet<()> {
         tasks.spawn(Arc::clone(upstreams).report_hangs(move || clients.wake_all()));
         tasks.spawn(Arc::clone(&service.name_checks).run(Arc::clone(upstreams)));
         tasks.spawn(Arc::clone(&service.peers).run());
+        tasks.spawn(Arc::clone(&service.switches).run());
         let survey = Arc::clone(&service.survey);
         tasks.spawn(async move {
             loop {

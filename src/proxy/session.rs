@@ -366,7 +366,7 @@ impl Session {
             return self.refuse(error);
         }
         match route {
-            Route::Lock(command @ LockCommand::Adoption(_)) => self.enter(command, now),
+            Route::Lock(command @ (LockCommand::Adoption(_) | LockCommand::Switch(_))) => self.enter(command, now),
             Route::Lock(_) if !self.service.coordinator.has_primaries() => {
                 self.reply(&CommandError::NoPrimaries.into());
             }
@@ -450,6 +450,11 @@ impl Session {
         match &mut command {
             LockCommand::Rbreak(command) => command.client = self.connection.client().named(),
             LockCommand::ApplyPrimaries(command) => command.client = self.connection.client().named(),
+            LockCommand::Switch(change) => {
+                if let Some(relay) = &mut self.relay {
+                    relay.relay_switch(change, &self.service, &self.connection);
+                }
+            }
             LockCommand::Adopted(command) => {
                 if let Some(relay) = &mut self.relay {
                     relay.check_names(command, &self.service, now);

@@ -1,9 +1,11 @@
 //! Adopted locks: an application's own lock commands and scripts, served by the primaries.
 
 use support::servers::shared;
-use support::{Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, unique_key};
+use support::{
+    Feature, Fleet, Kind, LockState, Patterns, Proxy, ProxyOptions, Random, Server, ServerOptions, Value, unique_key,
+};
 
-use crate::common::{PROXY, patient, voters};
+use crate::common::{PROXY, from_environment, patient, voters};
 
 mod exclusion;
 mod expiry;
@@ -56,6 +58,20 @@ async fn with_long_locks(kind: Kind) -> (Fleet, Server, Proxy) {
     let (primaries, upstream) = (Fleet::start(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
     let proxy = Proxy::start(PROXY, adopting(primaries.addresses(), &upstream).set("max_ttl_ms", 86_400_000)).await;
     voters(&proxy, 3).await;
+    (primaries, upstream, proxy)
+}
+
+/// Like [`with_long_locks`], with settings that `REDLOCK_SEED` and `stream` draw, under which `lock:*` is in `state`.
+async fn with_drawn_settings(kind: Kind, state: LockState, stream: u64) -> (Fleet, Server, Proxy) {
+    let random = &mut Random::stream(from_environment("REDLOCK_SEED").unwrap_or(0), 4 * stream + state as u64);
+    let patterns = Patterns::draw("lock:", state, random);
+    let primaries = Fleet::start(kind, 3).await;
+    let upstream_kind = if state.is_on_upstream() { kind.or_redis_for(Feature::ReferenceReplies) } else { kind };
+    let upstream = Server::start(upstream_kind, ServerOptions::default()).await;
+    let options = adopting(primaries.addresses(), &upstream).set("max_ttl_ms", 86_400_000);
+    let proxy = Proxy::start(PROXY, patterns.configure(options)).await;
+    voters(&proxy, 3).await;
+    patterns.switch(&proxy).await;
     (primaries, upstream, proxy)
 }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::lexer::{Lexeme, lexemes};
 use super::value::LuaValue;
+use crate::deferred::is_deferrable;
 use crate::one_key::known;
 
 /// Maximum number of key name expressions that are collected from one script, when it is scanned for keys that it does
@@ -43,10 +44,19 @@ enum NamePart {
 }
 
 impl KeyTemplate {
+    /// Whether the script appears to write or read any key that is not in `KEYS`.
+    pub(crate) fn is_any_in(text: &Bytes) -> bool {
+        !Self::find(text, |command| known(command).is_some() || is_deferrable(command)).is_empty()
+    }
+
     /// Scans the Lua script `text` for Redis commands whose key is not simply an element of `KEYS`, and returns how
     /// each such key name is built. This is a heuristic, used only to warn about scripts that access a lock without
     /// declaring it.
     pub(crate) fn find_all(text: &Bytes) -> Vec<Self> {
+        Self::find(text, |command| known(command).is_some() || command.eq_ignore_ascii_case(b"keys"))
+    }
+
+    fn find(text: &Bytes, is_meant: impl Fn(&[u8]) -> bool) -> Vec<Self> {
         use Lexeme::{Constant, Fixed, Name};
         let lexemes: Vec<Lexeme> = lexemes(text).into_iter().flatten().map(|(lexeme, _)| lexeme).collect();
         let (mut variables, mut templates) = (HashMap::new(), Vec::new());
@@ -59,7 +69,7 @@ impl KeyTemplate {
                     variables.insert(name, parts);
                 }
                 [Fixed("(" | "," | "{"), Constant(LuaValue::Text(command)), Fixed(","), key @ ..]
-                    if known(command).is_some() || command.eq_ignore_ascii_case(b"keys") =>
+                    if is_meant(command) =>
                 {
                     let template = Self(concatenation(key, &variables));
                     let is_declared = matches!(template.0[..], [NamePart::Key(_)]);

@@ -70,6 +70,11 @@ impl Resource {
         Self(CHANGE_KEY.into())
     }
 
+    /// Returns a name that no client can use: `name` after the reserved prefix.
+    pub fn reserved(name: &[u8]) -> Self {
+        Self([RESERVED_PREFIX, name].concat().into())
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

@@ -17,6 +17,7 @@
 //! | `polling` | lets the waiters for a hash lock share their reads |
 //! | `watch` | tells the watchers of a free key that it was taken |
 //! | `expiry` | makes the records outlive what the client was promised |
+//! | `switch` | stores the switch of a pending pattern |
 //! | `key_queue` | serializes this proxy's proposals for one key |
 //!
 //! docs/protocol.md, "Adopted locks", has the histories that rule out simpler designs.
@@ -32,6 +33,7 @@ mod patience;
 mod polling;
 mod proposal;
 mod recent;
+mod switch;
 mod take;
 mod watch;
 

@@ -250,7 +250,13 @@ pub enum AdoptAction {
     /// List the locks that a proxy has relayed to the upstream, and the settings that would adopt them
     List(ProxiesArgs),
     /// Move the locks of a pending pattern, after asking for confirmation; exit with 1 while some are left
-    Switch(SwitchArgs),
+    Switch {
+        #[command(flatten)]
+        args: SwitchArgs,
+        /// Switch although this cause was found; a refusal explains it
+        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = ["ttl", "expiry", "code", "databases", "unchecked"])]
+        accept: Vec<String>,
+    },
     /// Delete the switch of a pattern that is no longer pending on any proxy
     Clear(SwitchArgs),
 }

@@ -9,7 +9,7 @@ pub use redlock_adopt::*;
 use tokio::sync::oneshot;
 
 use super::relayed::KeyPositions;
-use super::{Resources, integer};
+use super::{CommandError, Resources, integer};
 use crate::protocol::{NextWord, Words};
 
 /// Maximum length in bytes of a word that is read while a request is searched for keys, other than a key itself: the
@@ -31,6 +31,33 @@ pub enum Adopted {
     Renewals(Renewals, UpstreamReply),
     /// A request that has been sent to the upstream first, with the reply for each of its locks that is pending.
     Pending(Box<Adopted>, Vec<Option<UpstreamReply>>),
+}
+
+/// A request to set or to clear the switch of a pattern.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SwitchChange {
+    pub pattern: Bytes,
+    pub is_set: bool,
+    /// The primaries follow only if the upstream has let the client make the same change.
+    pub(crate) upstream: UpstreamReply,
+}
+
+impl SwitchChange {
+    pub(crate) fn parse(pattern: &[u8], action: &[u8], longest: usize) -> Result<Self, CommandError> {
+        let is_set = action.eq_ignore_ascii_case(b"switch");
+        if !is_set && !action.eq_ignore_ascii_case(b"clear") {
+            return Err(CommandError::Syntax);
+        }
+        if pattern.len() > longest {
+            return Err(CommandError::KeyTooLong(longest));
+        }
+        Ok(Self { pattern: Bytes::copy_from_slice(pattern), is_set, upstream: UpstreamReply::default() })
+    }
+
+    pub(crate) fn for_upstream(&self) -> Vec<Bytes> {
+        let key = [SWITCH_PREFIX, &self.pattern].concat().into();
+        if self.is_set { vec!["SET".into(), key, "1".into()] } else { vec!["DEL".into(), key] }
+    }
 }
 
 /// The encoded reply that the upstream will give to a request of the proxy.

@@ -5,6 +5,7 @@ mod peers;
 mod pending;
 pub(super) mod report;
 mod setnx;
+mod switches;
 mod watchdog;
 
 use std::fmt::Display;
@@ -19,8 +20,8 @@ use tokio::time::Instant;
 
 pub(super) use self::names::NameChecks;
 pub(super) use self::peers::Peers;
-pub(super) use self::pending::Switches;
 pub(super) use self::setnx::SetnxLocks;
+pub(super) use self::switches::Switches;
 use super::Service;
 use super::lock_commands::LockReply;
 use super::reply_queue::{ReplyId, Settled, Turn};

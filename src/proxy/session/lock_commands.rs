@@ -389,6 +389,7 @@ async fn run(
         }
         LockCommand::Rlocks(command) => Settled::Reply(operators::list(command, user, &service, &presence).await),
         LockCommand::Adoption(pattern) => Settled::Reply(adopted::report::report(pattern, user, &service).await),
+        LockCommand::Switch(change) => Settled::Reply(service.switches.change(*change).await),
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
         LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
         LockCommand::CheckPrimaries => Settled::Reply(operators::check_primaries(&service).await),

@@ -16,7 +16,7 @@ use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::clock::Clock;
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Idiom, RelayedLock, ScriptDigest, ScriptTexts, Survey, shown};
+use crate::command::adopt::{Adopt, Idiom, LockCode, RelayedLock, ScriptDigest, ScriptTexts, Survey, shown};
 use crate::command::{CommandLimits, LockCommand};
 use crate::config::{Config, Limits, Tcp, Users};
 use crate::coordinator::Coordinator;
@@ -73,7 +73,7 @@ pub struct Service {
     pub(crate) peers: Arc<Peers>,
     pub(crate) name_checks: Arc<NameChecks>,
     pub(crate) survey: Arc<Survey>,
-    pub(super) switches: Arc<Switches>,
+    pub(crate) switches: Arc<Switches>,
     pub(super) setnx_locks: Arc<SetnxLocks>,
     /// The users of the current configuration. Unlike other settings, they also change for open connections.
     pub(super) users: watch::Sender<Arc<Users>>,
@@ -115,8 +115,9 @@ impl Service {
         let drain_idle_timeout = config.shutdown_grace / DRAIN_IDLE_FRACTION;
         let scripts = Arc::default();
         let adopt = config.adopt.clone().unwrap_or_default();
+        let switches = Switches::new(&coordinator, &adopt, max_ttl.clone());
         Arc::new(Self {
-            peers: Peers::new(&coordinator, &counters, &scripts, adopt, server_info.tcp_port),
+            peers: Peers::new(&coordinator, &counters, &scripts, &switches, adopt, server_info.tcp_port),
             name_checks: NameChecks::new(&counters),
             clock: coordinator.clock(),
             setnx_locks: SetnxLocks::new(&coordinator, &counters, config.drift),
@@ -140,7 +141,7 @@ impl Service {
             listing: Arc::new(Semaphore::new(1)),
             rbreak: config.rbreak,
             survey: Arc::default(),
-            switches: Arc::default(),
+            switches,
             log_once: Arc::default(),
             adopt: config.adopt.clone(),
             scripts,
@@ -367,7 +368,39 @@ impl Service {
     /// Counts and logs a command or script that the proxy refused to run on an adopted lock. The application may not
     /// report the error: many treat any error as a lock held by another client.
     pub(super) fn report_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
-        let Some(remedy) = error.remedy() else { return };
+        if let Some(remedy) = self.count_refusal([key], command, error) {
+            tracing::warn!(
+                key = shown(key),
+                error = error.to_string(),
+                client = client.map(Client::named),
+                "lock code is refused: {remedy}; this is logged once for each kind"
+            );
+        }
+    }
+
+    /// Likewise for a pending lock's code that has run on the upstream, and that adoption would refuse.
+    pub(super) fn report_future_refusal(&self, code: &LockCode, error: &CommandError) {
+        if let Some(remedy) = self.count_refusal(code.keys(), code.name, error) {
+            tracing::warn!(
+                key = shown(code.resource.as_bytes()),
+                error = error.to_string(),
+                "lock code is refused after the switch: {remedy}; this is logged once for each kind"
+            );
+        }
+    }
+
+    /// Returns the remedy if the refusal is the first of its kind.
+    fn count_refusal<'a>(
+        &self,
+        keys: impl IntoIterator<Item = &'a [u8]>,
+        command: &str,
+        error: &CommandError,
+    ) -> Option<&'static str> {
+        let remedy = error.remedy()?;
+        for key in keys {
+            self.switches.note(key, |refusals| refusals.note_error(error));
+        }
+
         self.counters.adopted_refused.increment();
         let subject = if let CommandError::AdoptedScript { script, .. } = error { script } else { command };
         let uses_hash =
@@ -375,16 +408,7 @@ impl Service {
         let remedy = if uses_hash { HASH_REMEDY } else { remedy };
         let mut refused = self.log_once.refused.lock().unwrap_or_else(PoisonError::into_inner);
         let subjects = refused.entry(remedy).or_default();
-        if subjects.len() < ADOPTED_WARNINGS && subjects.insert(subject.to_owned()) {
-            drop(refused);
-            let (key, error) = (shown(key), error.to_string());
-            tracing::warn!(
-                key,
-                error,
-                client = client.map(Client::named),
-                "lock code is refused: {remedy}; this is logged once for each kind"
-            );
-        }
+        (subjects.len() < ADOPTED_WARNINGS && subjects.insert(subject.to_owned())).then_some(remedy)
     }
 }
 

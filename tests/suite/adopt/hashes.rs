@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use support::{ByteClient, Feature, Fleet, Kind, Proxy, Random, Value, eventually, unique_key};
+use support::{ByteClient, Feature, Fleet, Kind, LockState, Proxy, Random, Value, eventually, unique_key};
 use tokio::process::Command;
 
-use super::{Front, adopting, lock, take, with_long_locks};
+use super::{Front, adopting, lock, take, with_drawn_settings, with_long_locks};
 use crate::common::{former, from_environment, patient, settled, start, timed, voters};
 
 mod resends;
@@ -72,12 +72,17 @@ async fn run_with_expiry(client: &mut ByteClient, key: &str, words: &[&str]) -> 
 
 #[tokio::test]
 async fn random_commands_on_a_hash_are_answered_as_one_server_would() {
-    let front = Front::with_upstream(Kind::any(), Kind::any().or_redis_for(Feature::ReferenceReplies)).await;
-    let (mut direct, mut adopted) = (front.upstream.connect().await, front.proxy.connect().await);
+    join_all(LockState::ALL.map(compare_random_commands)).await;
+}
+
+async fn compare_random_commands(state: LockState) {
+    let (_primaries, _upstream, proxy) = with_drawn_settings(Kind::any(), state, 0).await;
+    let reference = Fleet::start(Kind::any().or_redis_for(Feature::ReferenceReplies), 1).await;
+    let (mut direct, mut adopted) = (reference[0].connect().await, proxy.connect().await);
     let mut random = Random::stream(from_environment("REDLOCK_SEED").unwrap_or(0), 0);
     for field in ["me", "", "a\n1,2=3\0"] {
         let (key, mut said) = (lock(), Vec::new());
-        for _ in 0..200 {
+        for _ in 0..if state == LockState::Adopted { 200 } else { 40 } {
             let number = random.pick(&["1", "-1", "0", "7", "9223372036854775807"]);
             let words = random.pick(&COMMANDS).split(' ').map(|word| match word {
                 "K" => key.as_str(),
@@ -88,9 +93,11 @@ async fn random_commands_on_a_hash_are_answered_as_one_server_would() {
             let words: Vec<&str> = words.collect();
             said.push(words.join(" "));
             let expected = run_with_expiry(&mut direct, &key, &words).await;
-            assert_eq!(run_with_expiry(&mut adopted, &key, &words).await, expected, "{said:#?}");
+            assert_eq!(run_with_expiry(&mut adopted, &key, &words).await, expected, "{state:?}: {said:#?}");
         }
     }
+    assert_eq!(proxy.counter("adopted_commands").await == 0, state.is_on_upstream(), "{state:?}");
+    assert_eq!(proxy.counter("adopted_refused").await, 0, "{state:?}");
 }
 
 #[tokio::test]

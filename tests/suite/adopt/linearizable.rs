@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use support::linearizable::{Dialect, Profile, Spec, Summary, TcpConnection, Workload};
-use support::{Feature, Fleet, Kind, Proxy, Server, ServerOptions, eventually};
+use support::{Feature, Fleet, Kind, LockState, Patterns, Proxy, Random, Server, ServerOptions, eventually};
 
 use super::{adopting, lock};
 use crate::common::{HEAVY, from_environment, patient, start};
@@ -79,7 +79,13 @@ async fn histories_through_two_proxies_are_linearizable() {
     let primaries = Fleet::start(Kind::any(), 3).await;
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let options = || adopting(primaries.addresses(), &upstream).set("max_ttl_ms", MAX_TTL_MS);
-    let proxies = [start(options()).await, start(options()).await];
+    // The proxies differ, as in the last step of a move.
+    let random = &mut Random::new(from_environment("REDLOCK_SEED").unwrap_or(0));
+    let drawn = [LockState::Adopted, LockState::Switched].map(|state| Patterns::draw("lock:", state, random));
+    let proxies = [start(drawn[0].configure(options())).await, start(drawn[1].configure(options())).await];
+    for (patterns, proxy) in drawn.iter().zip(&proxies) {
+        patterns.switch(proxy).await;
+    }
     let addresses = proxies.each_ref().map(Proxy::address);
     let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::from_millis(500) };
     let mut total = Summary::default();

@@ -9,6 +9,10 @@ use super::hashes::{ENTER, LEAVE};
 use super::{RELEASE, digest, release, take};
 use crate::common::{PROXY, ended, patient, start};
 
+mod list;
+mod pending;
+mod switch;
+
 /// The fourth server is the upstream.
 fn relaying(fleet: &Fleet) -> ProxyOptions {
     patient(&fleet.addresses()[..3]).set("upstream", fleet[3].address())
@@ -26,6 +30,23 @@ async fn adopt(proxy: &Proxy, arguments: &str, code: i32) -> String {
     let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("it is text");
     assert_eq!(output.status.code(), Some(code), "{text}");
     text
+}
+
+/// Runs commands that are separated by semicolons on one connection, and fails at an error.
+async fn run(proxy: &Proxy, commands: &str) {
+    let mut client = proxy.connect().await;
+    for command in commands.split("; ").filter(|command| !command.is_empty()) {
+        let words = command.split(' ').map(|word| match word {
+            "RELEASE" => RELEASE,
+            "ENTER" => ENTER,
+            "LEAVE" => LEAVE,
+            "BOTH" => "for i = 1, 2 do redis.call('set', KEYS[i], 'me', 'nx', 'px', 5000) end",
+            "ADD" => "return redis.call('pexpire', KEYS[1], redis.call('pttl', KEYS[1]) + ARGV[1])",
+            word => word,
+        });
+        let reply = client.call(&words.collect::<Vec<_>>()).await;
+        assert!(!reply.is_error(), "{command}: {reply:?}");
+    }
 }
 
 #[tokio::test]
@@ -66,9 +87,11 @@ async fn relayed_locks_are_listed_with_the_settings_that_adopt_them() {
     assert!(!["secret", "visits", "\x1b"].iter().any(|text| listed.contains(text)), "{listed}");
 
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    std::fs::write(&file, listed.split_once("\n\n").expect("settings").1.replace("adopt_pending", "adopt"))
-        .expect("it is writable");
+    std::fs::write(&file, listed.split_once("\n\n").expect("settings").1).expect("it is writable");
     let adopting = start(relaying(&fleet).argument("--config").argument(file.path().to_string_lossy())).await;
+    for pattern in ["job-lock:*", "order:*:lock", r"stock\[eu]-*"] {
+        assert_eq!(adopting.command(&["RLOCKS", "ADOPTION", pattern, "SWITCH"]).await, Value::ok());
+    }
     for key in ["job-lock:other", "order:700:lock", "stock[eu]-3", "order:7"] {
         take(&adopting, key, "me").await;
     }

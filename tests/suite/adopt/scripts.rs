@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
 use redlock_proxy::command::CommandError;
 use redlock_proxy::command::adopt::{Adopt, HeldKey, KeyChange, ScriptDigest, ScriptTexts};
 use redlock_proxy::protocol::Version;
-use support::{ByteClient, Feature, Kind, Proxy, Server, ServerOptions, Value, eventually};
+use support::{ByteClient, Feature, Kind, LockState, Proxy, Server, ServerOptions, Value, eventually};
 
-use super::{Front, adopting, lock, take, with_long_locks};
+use super::{Front, adopting, lock, take, with_drawn_settings, with_long_locks};
 use crate::common::{PROXY, Random, from_environment};
 
 mod deferred;
@@ -41,8 +42,9 @@ async fn outcome(client: &mut ByteClient, script: &str, holder: Option<&str>) ->
 async fn every_wording_is_answered_as_one_server_would() {
     let wordings: Vec<&str> = include_str!("wordings.lua").split("\n-----\n").skip(1).collect();
     assert!(wordings.len() >= 40);
-    for &kind in Kind::all() {
-        let (_primaries, _upstream, proxy) = with_long_locks(kind).await;
+    let moving = LockState::ALL[..3].iter().map(|state| (Kind::any(), *state));
+    for (kind, state) in Kind::all().iter().map(|kind| (*kind, LockState::Adopted)).chain(moving) {
+        let (_primaries, _upstream, proxy) = with_drawn_settings(kind, state, 1 + kind as u64).await;
         let reference = Server::start(kind.or_redis_for(Feature::ReferenceReplies), ServerOptions::default()).await;
         let (mut direct, mut adopted) = (reference.connect().await, proxy.connect().await);
         for (version, line_end) in [("2", "\n"), ("3", "\r\n")] {
@@ -51,10 +53,15 @@ async fn every_wording_is_answered_as_one_server_would() {
             for script in wordings.iter().map(|script| script.replace('\n', line_end)) {
                 for holder in [None, Some("me"), Some("you")] {
                     let expected = outcome(&mut direct, &script, holder).await;
-                    assert_eq!(outcome(&mut adopted, &script, holder).await, expected, "{kind}, {holder:?}:\n{script}");
+                    assert_eq!(
+                        outcome(&mut adopted, &script, holder).await,
+                        expected,
+                        "{kind}, {state:?}, {holder:?}:\n{script}"
+                    );
                 }
             }
         }
+        assert_eq!(proxy.counter("adopted_refused").await, 0, "{state:?}: {}", proxy.log());
     }
 }
 
@@ -185,6 +192,50 @@ async fn random_scripts_match_redis_byte_for_byte() {
     }
     println!("{seeds} scripts: {changes} change their key, {errors} end in an error");
     assert!(changes > seeds / 12 && (seeds / 20..seeds / 2).contains(&errors));
+}
+
+/// Removes the line numbers from the errors that a script has caught, since a pending script runs inside another.
+fn without_position(value: Value) -> Value {
+    match value {
+        Value::Array(parts) => Value::Array(parts.into_iter().map(without_position).collect()),
+        Value::Error(text) if text.contains(" script: ") => Value::Error(text),
+        value if format!("{value:?}").contains("user_script:") => {
+            Value::bulk(value.text().replace(char::is_numeric, "").as_str())
+        }
+        other => other,
+    }
+}
+
+/// The same scripts through a proxy. While a lock is pending, the proxy must predict exactly which of them adoption refuses.
+#[tokio::test]
+async fn random_scripts_are_answered_alike_in_every_state() {
+    let reference = Server::start(Kind::Redis, ServerOptions::default()).await;
+    let mut direct = reference.connect().await;
+    let stages = join_all(LockState::ALL.map(|state| with_drawn_settings(Kind::Redis, state, 5))).await;
+    let mut clients = join_all(stages.iter().map(|(.., proxy)| proxy.connect())).await;
+    let random = &mut Random::new(from_environment("REDLOCK_SEED").unwrap_or(0));
+    let mut refusals = 0;
+    for _ in 0..300 {
+        let body = expand(random, "local a, b, n, t = redis.call('get', KEYS[1]), 2, 3, {}\n$S\n$S\nreturn $V", 4);
+        let script = [random.pick(&SHEBANGS), &body].concat();
+        let script = LUA_5_4.iter().fold(script, |text, words| text.replace(words[0], words[2]));
+        let holder = random.pick(&[None, Some("me"), Some("you")]);
+        let expected = outcome(&mut direct, &script, holder).await;
+        let found = join_all(clients.iter_mut().map(|client| outcome(client, &script, holder))).await;
+
+        let is_refused = found[3][0].is_error() && found[3][0].text().contains("`adopt`");
+        let before = std::mem::replace(&mut refusals, stages[1].2.counter("adopted_refused").await);
+        let fails_anyway = is_refused && expected[0].is_error();
+        assert!(fails_anyway || refusals - before == u64::from(is_refused), "{holder:?}:\n{script}");
+
+        for (state, found) in LockState::ALL.into_iter().zip(found) {
+            let exact = |reply| if state == LockState::Pending { without_position(reply) } else { reply };
+            // An adopted lock always expires.
+            if state.is_on_upstream() || !is_refused && expected[2] != Value::Integer(-1) {
+                assert_eq!(found.map(exact), expected.clone().map(exact), "{state:?}, {holder:?}:\n{script}");
+            }
+        }
+    }
 }
 
 #[tokio::test]

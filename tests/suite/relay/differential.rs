@@ -10,7 +10,9 @@
 //! relay.
 
 use futures_util::future::join_all;
-use support::{Feature, Kind, Proxy, ProxyOptions, Server, ServerOptions};
+use support::{
+    Feature, Fleet, Kind, LockState, Patterns, Proxy, ProxyOptions, Random, Server, ServerOptions, from_environment,
+};
 
 mod corpus;
 mod forger;
@@ -159,10 +161,16 @@ async fn generated_pipelines_are_answered_as_by_the_server() {
 /// still pass unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_that_are_not_adopted_pass_unchanged() {
-    let adopting = async |kind: Kind, upstream: &str| {
-        Proxy::start(PROXY, patient(kind, upstream).await.set("adopt", "adopted:*")).await
-    };
     every_kind(|kind| async move {
+        let primaries = Fleet::start(kind, 3).await;
+        let random = &mut Random::stream(from_environment("REDLOCK_SEED").unwrap_or(0), kind as u64);
+        let patterns = Patterns::draw("adopted:", random.pick(&LockState::ALL[1..]), random);
+        let adopting = async |_: Kind, upstream: &str| {
+            let options = options(primaries.addresses(), upstream).set("connect_timeout_ms", 10_000);
+            let proxy = Proxy::start(PROXY, patterns.configure(options)).await;
+            patterns.switch(&proxy).await;
+            proxy
+        };
         let twins = Twins::start_with(kind, with_debug(), adopting).await;
         let mut differences = Vec::new();
         let generated = (100..120).map(generated::script).collect();

@@ -50,9 +50,11 @@ pub mod linearizable;
 pub mod programs;
 pub mod driver;
 pub mod certificates;
+mod adoption;
 mod environment;
 mod random;
 
+pub use adoption::{LockState, Patterns};
 pub use censor::{Censor, Omission};
 pub use certificates::{Authority, Identity};
 pub use client::ByteClient;

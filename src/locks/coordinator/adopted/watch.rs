@@ -137,6 +137,16 @@ impl Coordinator {
         resource: &Resource,
         number: FenceNumber,
     ) -> Result<NodeSet, NoQuorum> {
+        self.raise_counter_for(counter, resource, number, self.longest()).await
+    }
+
+    pub(super) async fn raise_counter_for(
+        &self,
+        counter: WatchCounter,
+        resource: &Resource,
+        number: FenceNumber,
+        retention: Duration,
+    ) -> Result<NodeSet, NoQuorum> {
         let (resource, mut membership_backoff) = (counter.of(resource), MembershipBackoff::default());
         // No record is read, so any token will do.
         let token = Token::sign(None, Default::default());
@@ -145,8 +155,7 @@ impl Coordinator {
             let round = self.submit_to_all(votes, self.late_timeout(), |ticket| operation::Raise {
                 resource: resource.clone(),
                 token: token.clone(),
-                raise: operation::CounterRaise { number, retention: self.longest(), reads_record: false, ticket }
-                    .into(),
+                raise: operation::CounterRaise { number, retention, reads_record: false, ticket }.into(),
             });
             let raised = round.answer(|votes| votes.raised).await;
             if raised.len() >= round.quorum.needed() {

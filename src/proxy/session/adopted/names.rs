@@ -56,14 +56,14 @@ impl NameChecks {
     }
 
     /// Notes a command on `name` by a client with this database and these credentials. Without them, the name is not
-    /// looked up.
+    /// looked up. Returns whether the name is also used from another database.
     pub(in crate::session) fn note(
         &self,
         name: &Resource,
         database: u32,
         credentials: Option<&Credentials>,
         now: Moment,
-    ) {
+    ) -> bool {
         let new = Slot { hash: self.hasher.hash_one(name), database, next_lookup: now };
         let mut state = self.state();
         let State { slots, lookups, .. } = &mut *state;
@@ -84,11 +84,13 @@ impl NameChecks {
             lookups.push((options, name.clone()));
             self.has_lookups.notify_one();
         }
-        if slot.database != database {
+        let is_in_two = slot.database != database;
+        if is_in_two {
             drop(state);
             self.counters.adopted_in_two_databases.increment();
             self.warn(TWO_DATABASES, name, database);
         }
+        is_in_two
     }
 
     /// Looks the noted names up on the upstream, for as long as the proxy runs.

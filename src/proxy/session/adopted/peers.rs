@@ -9,6 +9,9 @@
 //! | `gone` | | The sender has shut down |
 //! | `wanted` | digest | Asks for a script |
 //! | `script` | its text, or nothing | The answer, with the question's ID |
+//! | `keep` | a script's text | Sent at a shutdown, for each lock script |
+//! | `check` | pattern | Asks the others to read its switch, and for their [`Findings`] |
+//! | `findings` | those | The answer, with the question's ID |
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,11 +20,12 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::switches::{Findings, Switches};
 use crate::command::adopt::{Adopt, ScriptDigest, ScriptTexts, shown};
 use crate::coordinator::Coordinator;
 use crate::counters::Counters;
 use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{ADOPTED_PATTERNS, PEER_INTERVAL, PEERS, SCRIPT_LOOKUPS};
+use crate::limits::{ADOPTED_PATTERNS, PEER_INTERVAL, PEERS, SCRIPT_LOOKUPS, SWITCH_CHECK_TIME};
 
 /// The other proxies that have an upstream.
 pub(crate) struct Peers {
@@ -29,7 +33,9 @@ pub(crate) struct Peers {
     counters: Arc<Counters>,
     scripts: Arc<ScriptTexts>,
     adopt: Arc<Adopt>,
+    switches: Arc<Switches>,
     own: Peer,
+    check_permits: Semaphore,
     lookup_permits: Semaphore,
     state: Mutex<State>,
 }
@@ -41,6 +47,17 @@ struct State {
     /// The senders and IDs of the latest messages, since each arrives through every primary.
     seen: VecDeque<(u64, u64)>,
     lookups: HashMap<u64, Lookup>,
+    /// The ID of the latest roll call, and the answers to it by sender.
+    findings: (u64, HashMap<u64, Findings>),
+    /// When the others have had the time to answer this proxy's first call.
+    met_by: Option<Instant>,
+}
+
+impl State {
+    fn awaits_findings(&self, pattern: &[u8]) -> bool {
+        let mut pending = self.peers.iter().filter(|(_, (peer, _))| peer.setting_of(pattern) == Some("adopt_pending"));
+        pending.any(|(sender, _)| !self.findings.1.contains_key(sender))
+    }
 }
 
 #[derive(Clone)]
@@ -84,6 +101,7 @@ impl Peers {
         coordinator: &Arc<Coordinator>,
         counters: &Arc<Counters>,
         scripts: &Arc<ScriptTexts>,
+        switches: &Arc<Switches>,
         adopt: Arc<Adopt>,
         port: u16,
     ) -> Arc<Self> {
@@ -95,7 +113,9 @@ impl Peers {
             counters: Arc::clone(counters),
             scripts: Arc::clone(scripts),
             adopt,
+            switches: Arc::clone(switches),
             own: Peer { name, tags },
+            check_permits: Semaphore::new(PEERS),
             lookup_permits: Semaphore::new(SCRIPT_LOOKUPS),
             state: Mutex::default(),
         })
@@ -105,6 +125,7 @@ impl Peers {
     pub(crate) async fn run(self: Arc<Self>) {
         let (sender, mut inbox) = mpsc::channel(PEERS);
         self.coordinator.forward_messages(sender);
+        self.state().met_by = Some(Instant::now() + self.coordinator.answer_time());
         let mut kind = "call";
         loop {
             if self.is_involved() {
@@ -124,22 +145,52 @@ impl Peers {
     }
 
     pub(crate) fn leave(&self) {
+        // Otherwise a rolling restart would lose the scripts that clients load only once.
+        for text in self.scripts.lock_scripts() {
+            self.send(SystemEntropy.jitter(), "keep", &text);
+        }
         if self.is_involved() {
             self.send(SystemEntropy.jitter(), "gone", b"");
         }
     }
 
-    /// Returns this proxy, and then those that answer now or have been heard recently.
-    pub(super) async fn roll_call(&self) -> Vec<Peer> {
+    /// Returns this proxy, and then those that answer now or have been heard recently, each with its findings for `pattern`
+    /// if it has sent them. Only one roll call may run at a time.
+    pub(super) async fn roll_call(&self, pattern: &[u8]) -> Vec<(Peer, Option<Findings>)> {
+        let id = SystemEntropy.jitter();
+        self.state().findings = (id, HashMap::new());
         self.announce("call");
-        sleep(self.coordinator.answer_time()).await;
-        std::iter::once(&self.own).chain(self.state().peers.values().map(|(peer, _)| peer)).cloned().collect()
+        self.send(id, "check", pattern);
+
+        let answer_time = self.coordinator.answer_time();
+        let deadline = Instant::now() + SWITCH_CHECK_TIME + answer_time;
+        let (own, ()) = tokio::join!(self.switches.check(pattern), sleep(answer_time));
+        while self.state().awaits_findings(pattern) && Instant::now() < deadline {
+            sleep(answer_time / 10).await;
+        }
+
+        let State { peers, findings: (_, findings), .. } = &mut *self.state();
+        let others = peers.iter().map(|(sender, (peer, _))| (peer.clone(), findings.remove(sender)));
+        std::iter::once((self.own.clone(), Some(own))).chain(others).collect()
+    }
+
+    fn answer_check(self: &Arc<Self>, id: u64, pattern: Bytes) {
+        let peers = Arc::clone(self);
+        tokio::spawn(async move {
+            let Ok(_permit) = peers.check_permits.try_acquire() else { return };
+            peers.send(id, "findings", peers.switches.check(&pattern).await.encode().as_bytes());
+        });
     }
 
     /// Asks the other proxies for a script, and caches it if one has it.
     pub(in crate::session) async fn fetch_script(self: Arc<Self>, digest: ScriptDigest) {
         let limit = self.coordinator.answer_time();
         let Ok(_permit) = timeout(limit, self.lookup_permits.acquire()).await else { return };
+        let met_by = self.state().met_by;
+        while self.state().peers.is_empty() && Some(Instant::now()) < met_by {
+            sleep(limit / 50).await;
+        }
+
         let awaited: HashSet<u64> = self.state().peers.keys().copied().collect();
         if awaited.is_empty() || self.scripts.knows(digest) {
             return;
@@ -153,7 +204,7 @@ impl Peers {
     }
 
     /// Returns `None` if the message is malformed or irrelevant.
-    fn receive(&self, sender: u64, message: &Bytes) -> Option<()> {
+    fn receive(self: &Arc<Self>, sender: u64, message: &Bytes) -> Option<()> {
         let mut words = message.splitn(3, |byte| *byte == b' ');
         let id = u64::from_str_radix(str::from_utf8(words.next()?).ok()?, 16).ok()?;
         let (kind, content) = (words.next()?, words.next()?);
@@ -173,6 +224,13 @@ impl Peers {
             b"gone" => {
                 state.peers.remove(&sender);
                 self.count_differing(&state);
+            }
+            b"keep" => {
+                self.scripts.load(content);
+            }
+            b"check" => self.answer_check(id, message.slice_ref(content)),
+            b"findings" if id == state.findings.0 && state.findings.1.len() < PEERS => {
+                state.findings.1.insert(sender, Findings::parse(content)?);
             }
             b"wanted" => {
                 let text = self.scripts.text(ScriptDigest::parse(content)?).and_then(Result::ok);

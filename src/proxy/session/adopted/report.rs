@@ -2,25 +2,33 @@
 
 use bytes::Bytes;
 
-use crate::command::adopt::{Surveyed, Verdict};
+use super::switches::Findings;
+use crate::command::adopt::{Refusals, Surveyed, Verdict};
 use crate::config::User;
 use crate::protocol::Reply;
 use crate::session::Service;
 
-/// Lists the relayed locks that `user` may inspect and, given a pattern, the setting in which each proxy has it.
+/// Lists the relayed locks that `user` may inspect and, given a pattern, each proxy's setting and findings.
 pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&User>, service: &Service) -> Reply {
     let mut proxies = Vec::new();
     if let Some(pattern) = pattern {
         // One roll call at a time, since every proxy answers it.
         let _turn = service.listing.acquire().await;
-        for peer in service.peers.roll_call().await {
+        let mut all_names = Refusals::default();
+        for (peer, mut findings) in service.peers.roll_call(&pattern).await {
+            if let Some(findings) = &mut findings {
+                compare_names(findings, &mut all_names);
+            }
             proxies.push(map([
                 ("name", bulk(&peer.name)),
                 ("setting", peer.setting_of(&pattern).map_or(Reply::Null, bulk)),
+                ("switched", findings.as_ref().map_or(Reply::Null, |it| Reply::Integer(it.is_switched.into()))),
+                ("refusals", Reply::Array(findings.iter().flat_map(|it| &it.causes).map(bulk).collect())),
+                ("failure", findings.filter(|it| !it.failure.is_empty()).map_or(Reply::Null, |it| bulk(it.failure))),
             ]));
         }
     }
-    let (mut relayed, is_incomplete) = service.survey.patterns();
+    let (mut relayed, is_incomplete) = service.survey.patterns(&service.scripts);
     relayed.retain(|_, found| user.is_none_or(|user| user.rights.inspect.matches(&found.example)));
     map([
         ("relayed", Reply::Array(relayed.iter().map(|(pattern, found)| entry(pattern, found)).collect())),
@@ -30,13 +38,20 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
     ])
 }
 
+/// Adds a cause if one of a proxy's locks is in another database at an earlier proxy.
+fn compare_names(findings: &mut Findings, earlier: &mut Refusals) {
+    for (hash, database) in &findings.names {
+        earlier.note_hash(*hash, *database);
+    }
+    findings.causes.extend(earlier.causes(u64::MAX).map(str::to_owned));
+}
+
 fn entry(pattern: &[u8], found: &Surveyed) -> Reply {
     let (verdict, reason) = match &found.verdict {
         Verdict::Refused(reason) => ("no", &**reason),
         _ if pattern.iter().all(|byte| b"*:".contains(byte)) => ("no", "give the locks a prefix that no data has"),
-        Verdict::Unseen => ("unknown", "the script's text has not passed this proxy, and it may be no lock"),
-        Verdict::Accepted if found.longest_ttl_ms.is_none() => ("unknown", "no ttl was seen, and it may be no lock"),
-        Verdict::Accepted => ("yes", ""),
+        Verdict::Unseen => ("unknown", "a script's text has not passed this proxy, so its calls would get NOSCRIPT"),
+        Verdict::Accepted => found.doubt().map_or(("yes", ""), |doubt| ("unknown", doubt)),
     };
     map([
         ("pattern", bulk(pattern)),

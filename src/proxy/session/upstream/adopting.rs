@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 
 use super::{InternalRequest, ReadFor, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::adopt::{
-    Adopt, Adopted, ExecElement, LockCode, RelayedCall, RelayedLock, ScriptDigest, ScriptTexts, Touch, UpstreamReply,
-    Watchdog, shown, touches,
+    Adopt, Adopted, ExecElement, LockCode, Refusals, RelayedCall, RelayedLock, ScriptDigest, ScriptTexts, Touch,
+    UpstreamReply, Watchdog, shown, touches,
 };
 use crate::command::{CommandError, LockCommand};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES, LOCK_SCRIPT_BYTES};
@@ -214,7 +214,16 @@ impl UpstreamRelay {
         for code in command.codes() {
             let is_pending = service.adopt.as_ref().is_some_and(|adopt| adopt.is_pending(code.resource.as_bytes()));
             let credentials = (!is_pending).then_some(&self.client_state.identity().credentials);
-            service.name_checks.note(&code.resource, self.database(), credentials, now);
+            // An operator's GET in the wrong database must not prevent the switch.
+            if is_pending && code.is_read_only() {
+                continue;
+            }
+
+            let name = code.resource.as_bytes();
+            service.switches.note(name, |refusals| refusals.note_name(name, self.database()));
+            if service.name_checks.note(&code.resource, self.database(), credentials, now) {
+                service.switches.note(name, Refusals::note_two_databases);
+            }
         }
     }
 
@@ -445,6 +454,8 @@ impl UpstreamRelay {
             && let Some(calls) = service.survey.sample_script(request)
         {
             service.survey.note_script(&self.relayed_call(request, service), calls);
+        } else {
+            service.survey.note_other(head, request);
         }
     }
 }

@@ -686,7 +686,7 @@ impl UpstreamRelay {
                     self.client_id = ClientId::Known(id);
                 }
             }
-            BackgroundRequest::Write(write) => write.answered(answer),
+            BackgroundRequest::Write(write) => self.on_write_reply(write, answer),
             BackgroundRequest::Mode => {
                 self.upstreams.cluster_check().into_iter().for_each(|check| check.note_hello(answer));
             }

@@ -10,6 +10,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -17,7 +18,7 @@ use tokio::sync::oneshot;
 use super::Probe;
 use super::barrier::BackgroundRequest;
 use super::{RequestGate, UpstreamConnection, UpstreamRelay};
-use crate::command::adopt::{Adopted, DeferredWrite, LockCode, UpstreamReply};
+use crate::command::adopt::{Adopted, DeferredWrite, LockCode, SwitchChange, SwitchKeys, UpstreamReply};
 use crate::limits::{DEFERRED_WRITES, PENDING_REQUESTS};
 use crate::local::Connection;
 use crate::protocol::encode_request;
@@ -31,16 +32,18 @@ pub(super) struct PendingWrite {
     is_sent: bool,
     /// Where the reply goes, if the request on the lock waits for it. That request then reports a failure itself.
     reply: Option<oneshot::Sender<Bytes>>,
+    /// A pending lock's code, which is sent again if the upstream turns out to have hash slots.
+    code: Option<Box<LockCode>>,
     service: Arc<Service>,
 }
 
 impl PendingWrite {
     fn new(words: DeferredWrite, reply: Option<oneshot::Sender<Bytes>>, service: &Arc<Service>) -> Self {
-        Self { words, is_sent: false, reply, service: Arc::clone(service) }
+        Self { words, is_sent: false, reply, code: None, service: Arc::clone(service) }
     }
 
     /// Handles the upstream's reply to this write: reports the write as failed if the reply is an error.
-    pub(super) fn answered(mut self, answer: &[u8]) {
+    fn answered(mut self, answer: &[u8]) {
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(Bytes::copy_from_slice(answer));
         } else if let Some(error) = answer.strip_prefix(b"-") {
@@ -104,14 +107,16 @@ impl UpstreamRelay {
         if !command.codes().iter().any(is_pending) {
             return;
         }
-        let mut send = |code| {
+        // No request may overtake one that is yet to be refused and sent again.
+        let has_slots = service.switches.has_slots.load(Ordering::Relaxed);
+        let form = if has_slots && !self.may_resend() { SwitchKeys::Undeclared } else { SwitchKeys::Declared };
+        let mut send = |code: &LockCode| {
             let mut reply = UpstreamReply::default();
             if self.background_requests.len() + self.deferred.len() < PENDING_REQUESTS {
-                self.deferred.push(PendingWrite::new(
-                    service.switches.request_for(code, adopt),
-                    Some(reply.expect()),
-                    service,
-                ));
+                let mut write =
+                    PendingWrite::new(service.switches.request_for(code, form), Some(reply.expect()), service);
+                write.code = (form == SwitchKeys::Declared).then(|| Box::new(code.clone()));
+                self.deferred.push(write);
             }
             reply
         };
@@ -119,6 +124,35 @@ impl UpstreamRelay {
         *command = Adopted::Pending(Box::new(std::mem::replace(command, Adopted::Several(Vec::new()))), replies);
         self.clear_fail_fast_error();
         self.connect_and_send_deferred(connection);
+    }
+
+    fn may_resend(&self) -> bool {
+        let is_declared =
+            |request: &BackgroundRequest| matches!(request, BackgroundRequest::Write(it) if it.code.is_some());
+        self.deferred.iter().any(|write| write.code.is_some()) || self.background_requests.iter().any(is_declared)
+    }
+
+    pub(super) fn on_write_reply(&mut self, mut write: PendingWrite, answer: &[u8]) {
+        let was_not_run = answer == b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        let Some(code) = write.code.take().filter(|_| was_not_run && write.reply.is_some()) else {
+            return write.answered(answer);
+        };
+
+        write.service.switches.has_slots.store(true, Ordering::Relaxed);
+        write.words = write.service.switches.request_for(&code, SwitchKeys::Undeclared);
+        self.deferred.push(write);
+        self.send_deferred();
+    }
+
+    /// Queues the upstream's part of `change`.
+    pub(in crate::session) fn relay_switch(
+        &mut self,
+        change: &mut SwitchChange,
+        service: &Arc<Service>,
+        connection: &Connection,
+    ) {
+        let write = PendingWrite::new(change.for_upstream(), Some(change.upstream.expect()), service);
+        self.queue_deferred(vec![write], connection);
     }
 
     /// Fails the requests on locks that wait for a connection which is lost.

@@ -1,0 +1,88 @@
+//! What clients do with a key after `SET … NX`, which tells a lock from a session, a counter or a cached value.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use redlock_resp::{Head, NextWord, Words};
+
+const SLOTS: usize = 4_096;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Use {
+    /// A change that depends on the holder.
+    Guarded,
+    Delete,
+    Read,
+    Overwrite,
+    /// A command that no lock library sends, and that adoption refuses.
+    Data,
+}
+
+impl Use {
+    const ALL: [Self; 5] = [Self::Guarded, Self::Delete, Self::Read, Self::Overwrite, Self::Data];
+
+    pub(super) fn of(head: &Head) -> Option<Self> {
+        Some(match (head.word(0), head.words) {
+            (b"get" | b"mget", 2) => Self::Read,
+            (b"set" | b"setex" | b"psetex", _) => Self::Overwrite,
+            (b"del" | b"unlink", _) => Self::Delete,
+            (b"delex", 4) | (b"delifeq", _) => Self::Guarded,
+            (
+                b"mget" | b"mset" | b"incr" | b"incrby" | b"incrbyfloat" | b"decr" | b"decrby" | b"append" | b"persist",
+                _,
+            ) => Self::Data,
+            _ => return None,
+        })
+    }
+}
+
+/// Whether the rest of a `SET`, from its value on, spares another holder.
+pub(super) fn spares_holder(mut rest: Words<'_>) -> bool {
+    rest.next(0);
+    loop {
+        match rest.next(4) {
+            NextWord::Word(word) if [&b"nx"[..], b"ifeq"].iter().any(|it| word.eq_ignore_ascii_case(it)) => {
+                return true;
+            }
+            NextWord::Word(_) | NextWord::Long => {}
+            NextWord::Incomplete | NextWord::End => return false,
+        }
+    }
+}
+
+/// A direct-mapped set of the keys that were recently taken, with each use that has not been seen since. Relayed commands on
+/// other keys only read it.
+pub(super) struct Awaited {
+    is_used: AtomicBool,
+    slots: Box<[AtomicU32]>,
+}
+
+impl Default for Awaited {
+    fn default() -> Self {
+        Self { is_used: AtomicBool::new(false), slots: (0..SLOTS).map(|_| AtomicU32::new(0)).collect() }
+    }
+}
+
+impl Awaited {
+    pub(super) fn is_empty(&self) -> bool {
+        !self.is_used.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn insert(&self, key: &[u8]) {
+        self.is_used.store(true, Ordering::Relaxed);
+        for used in Use::ALL {
+            let (slot, hash) = self.slot(key, used);
+            slot.store(hash, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn remove(&self, key: &[u8], used: Use) -> bool {
+        let (slot, hash) = self.slot(key, used);
+        slot.load(Ordering::Relaxed) == hash && slot.swap(0, Ordering::Relaxed) == hash
+    }
+
+    fn slot(&self, key: &[u8], used: Use) -> (&AtomicU32, u32) {
+        let fnv = key.iter().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
+        let hash = fnv.wrapping_add(used as u32);
+        (&self.slots[hash as usize % SLOTS], hash)
+    }
+}

@@ -1,0 +1,103 @@
+//! `redlock-proxy adopt list`: the locks that a proxy has relayed, and the settings that would adopt them.
+
+use std::io;
+
+use super::{entries, report};
+use crate::cli::failover::Proxies;
+use crate::cli::proxy::{Fields, Proxy, duration, printable, table};
+use crate::cli::{Exit, print};
+use crate::command::adopt::SWITCH_PREFIX;
+use crate::files::quote;
+use crate::limits::{ADOPTED_MARGIN_MAX_MS, PING_TIMEOUT};
+use crate::lock::Ttl;
+use crate::protocol::Answer;
+
+pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
+    let report = report(proxies, None).await?;
+    let relayed = entries(&report, "relayed")?;
+    if relayed.is_empty() {
+        print("This proxy has relayed no lock since it started.\n");
+        return Ok(Exit::Done);
+    }
+    let lines: Vec<_> = relayed.iter().copied().map(line).collect();
+    print(&table(["PATTERN", "COUNT", "LONGEST TTL", "DATABASES", "LIBRARY", "ADOPTABLE"], &lines));
+    if Fields::of(&report)?.number("incomplete") == Some(1) {
+        print("The list is full: it lacks further patterns.\n");
+    }
+    if has_shards(proxies).await? {
+        print(
+            "\nThe upstream has several shards, so a lock's script cannot read its switch, and pending locks would fail.\n\
+             Stop the programs that use these locks, and add their patterns to `adopt`.\n",
+        );
+        return Ok(Exit::Done);
+    }
+
+    print_settings(&relayed, Fields::of(&report)?.number("max_ttl"));
+    Ok(Exit::Done)
+}
+
+fn print_settings(relayed: &[Fields<'_>], current_max_ttl_ms: Option<u64>) {
+    let having = |wanted: &str| relayed.iter().filter(|found| verdict(**found).0 == wanted).collect::<Vec<_>>();
+    let locks = having("yes");
+    print("\n# Keep only the patterns that match locks and no data.\nadopt_pending:\n");
+    for found in &locks {
+        print(&format!("  - {}\n", quote(&found.text("pattern"))));
+    }
+
+    let doubtful = having("unknown");
+    if !doubtful.is_empty() {
+        print("  # Doubtful, for the reasons above. If you add one, max_ttl_ms must cover its ttl.\n");
+    }
+    for found in doubtful {
+        print(&format!("  # - {}\n", quote(&found.text("pattern"))));
+    }
+
+    if let Some(longest) = locks.iter().max_by_key(|found| found.number("ttl")) {
+        let max_ttl_ms = Ttl::clamped(longest.number("ttl").unwrap_or(0) + ADOPTED_MARGIN_MAX_MS).as_millis();
+        if Some(max_ttl_ms) > current_max_ttl_ms {
+            print(&format!(
+                "# For {}. The price: no lock at all is granted for {} on new primaries,\n\
+                 # and after a majority of them has lost its data.\nmax_ttl_ms: {max_ttl_ms}\n",
+                quote(&longest.text("pattern")),
+                duration(max_ttl_ms)
+            ));
+        }
+    }
+    print("upstream_down: ping\n");
+}
+
+/// Whether the upstream says that some hash slots are out of a script's reach.
+async fn has_shards(proxies: &Proxies) -> io::Result<bool> {
+    const READ_SLOTS: &[u8] = b"for number = 1, 64 do redis.call('exists', ARGV[1] .. number) end";
+    let mut proxy = Proxy::connect(proxies.current()).await?;
+    let read = proxy.ask(&[b"EVAL", READ_SLOTS, b"0", SWITCH_PREFIX], PING_TIMEOUT).await;
+    Ok(read.is_err_and(|error| error.to_string().replace('-', " ").contains("non local key")))
+}
+
+/// Returns the proxy's verdict and its reason, unless no configuration could cover the locks.
+fn verdict(found: Fields<'_>) -> (String, String) {
+    let pattern = found.text("pattern");
+    if found.bytes("pattern").is_some_and(|bytes| *bytes != pattern)
+        || pattern.contains("${")
+        || pattern.trim() != pattern
+    {
+        ("unknown".into(), "replace the special characters by *".into())
+    } else if found.number("ttl").is_some_and(|ttl_ms| ttl_ms > Ttl::clamped(ttl_ms).as_millis()) {
+        ("no".into(), "the ttl exceeds the largest max_ttl_ms".into())
+    } else {
+        (found.text("adoptable"), found.text("reason"))
+    }
+}
+
+fn line(found: Fields<'_>) -> [String; 6] {
+    let number = |answer: &Answer| if let Answer::Integer(number) = answer { Some(number.to_string()) } else { None };
+    let (verdict, reason) = verdict(found);
+    [
+        found.text("pattern"),
+        found.number("count").unwrap_or(0).to_string(),
+        found.number("ttl").map_or("-".to_owned(), duration),
+        found.list("databases").iter().filter_map(number).collect::<Vec<_>>().join(","),
+        found.bytes("library").map_or("-".to_owned(), |name| printable(name)),
+        if reason.is_empty() { verdict } else { format!("{verdict}: {reason}") },
+    ]
+}

@@ -1,0 +1,80 @@
+//! Lock code that works on an upstream works there while it is pending.
+
+use support::{Cluster, Feature, Fleet, Kind, Value};
+
+use super::{RELEASE, adopt, pending, relaying, release, run, take};
+use crate::common::{ended, patient, start};
+
+#[tokio::test]
+async fn errors_and_script_flags_are_those_of_the_upstream() {
+    const UNDECLARED: &str = "--!df flags=allow-undeclared-keys\nredis.call('incr', 'count') return 1";
+    const READ_ONLY: &str = "#!lua flags=no-writes\nreturn type(redis.pcall('del', KEYS[1]))";
+    for &kind in Kind::all() {
+        let fleet = Fleet::start(kind, 4).await;
+        let proxy = start(pending(&fleet)).await;
+        let script = if kind == Kind::Dragonfly { UNDECLARED } else { READ_ONLY };
+        for command in
+            [&["DELEX", "lock:a", "IFEQ", "me"][..], &["DELIFEQ", "lock:a", "me"], &["EVAL", script, "1", "lock:a"]]
+        {
+            assert_eq!(proxy.command(command).await, fleet[3].command(command).await, "{kind}: {command:?}");
+        }
+
+        fleet[3].command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-unlink"]).await;
+        let mut client = proxy.connect().await;
+        assert_eq!(client.call(&["AUTH", "app", "secret"]).await, Value::ok());
+        let denied = client.call(&["UNLINK", "lock:a"]).await;
+        assert!(denied.is_error_with("NOPERM"), "{kind}: {denied:?}");
+    }
+}
+
+#[tokio::test]
+async fn locks_move_from_an_upstream_with_hash_slots() {
+    for kind in Kind::all_with(Feature::ClusterBus) {
+        let (primaries, upstream) = tokio::join!(Fleet::start(kind, 3), Cluster::start(kind, 1, 0));
+        let options = patient(primaries.addresses()).set("upstream", upstream.address(0));
+        let proxy = start(options.set("adopt_pending", "lock:*")).await;
+        let mut client = proxy.connect().await;
+        for _ in 0..20 {
+            client.send(&["SET", "lock:a", "me", "NX", "EX", "50"]).await;
+            client.send(&["EVAL", &format!("#!lua flags=allow-oom\n{RELEASE}"), "1", "lock:a", "me"]).await;
+        }
+        for replies in client.read_replies(40).await.chunks(2) {
+            assert_eq!(replies, [Value::ok(), Value::Integer(1)], "{kind}");
+        }
+        assert!(proxy.command(&["EVAL", RELEASE, "2", "lock:a", "other", "me"]).await.is_error_with("CROSSSLOT"));
+        assert!(adopt(&proxy, "list", 0).await.contains("adopt_pending"));
+
+        // The script must find a switch of which the proxy knows nothing.
+        assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+        run(&proxy, "SET redlock-proxy:switch:lock:* 1; SET lock:b me NX EX 50").await;
+        assert!(primaries.holding("lock:b").await >= 2, "{kind}");
+        assert!(adopt(&proxy, "switch lock:* --yes", 1).await.contains("lock:a"));
+        assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
+        adopt(&proxy, "switch lock:*", 0).await;
+    }
+}
+
+#[tokio::test]
+async fn no_pending_pattern_is_suggested_for_an_upstream_with_several_shards() {
+    let kind = Kind::any_with(Feature::ClusterBus);
+    let (primaries, upstream) = tokio::join!(Fleet::start(kind, 1), Cluster::start(kind, 2, 0));
+    let proxy = start(patient(primaries.addresses()).set("upstream", upstream.address(0))).await;
+    take(&proxy, "lock:a", "me").await;
+    let listed = adopt(&proxy, "list", 0).await;
+    assert!(listed.contains("several shards") && !listed.contains("adopt_pending"), "{listed}");
+}
+
+#[tokio::test]
+async fn a_script_that_was_loaded_once_outlives_a_rolling_restart() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let mut proxies = [start(relaying(&fleet)).await, start(relaying(&fleet)).await];
+    let digest = proxies[0].command(&["SCRIPT", "LOAD", RELEASE]).await.text();
+    for proxy in &mut proxies {
+        proxy.terminate();
+        ended(proxy).await;
+        *proxy = start(pending(&fleet)).await;
+    }
+    for proxy in proxies.iter().rev() {
+        assert_eq!(proxy.command(&["EVALSHA", &digest, "1", "lock:a", "me"]).await, Value::Integer(0));
+    }
+}

@@ -1,0 +1,136 @@
+//! `adopt switch` checks every proxy first, and its switch outlasts the upstream's data.
+
+use futures_util::future::join_all;
+use support::{Feature, Fleet, Kind, Proxy, Value, eventually};
+
+use super::{adopt, pending, relaying, run, take};
+use crate::common::{PROXY, ended, start, voters};
+
+const SWITCH: &str = "switch *lock:* --yes";
+
+#[tokio::test]
+async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is_accepted() {
+    // The pattern, the cause, and the commands through the second proxy.
+    const CASES: [(&str, &str, &str); 7] = [
+        ("a:*", "expiry", "SET a:1 me NX; DEL a:1"),
+        ("b:*", "code", "EVAL BOTH 2 b:1 c:1; DEL b:1 c:1"),
+        ("c:*", "code", ""),
+        ("d:*", "ttl", "SET d:1 me NX EX 600; DEL d:1"),
+        ("e:*", "ttl", "SET e:1 me NX EX 50; EVAL ADD 1 e:1 50000; DEL e:1"),
+        ("f:*", "databases", "SET f:1 me NX PX 1; SELECT 1; SET f:1 me NX PX 1"),
+        ("g:*", "databases", "SELECT 1; SET g:1 me NX PX 1"),
+    ];
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let options = relaying(&fleet).set("adopt_pending", CASES.map(|(pattern, ..)| pattern).join(","));
+    let (first, second) = (start(options.clone()).await, start(options).await);
+    run(&first, "SET g:1 me NX PX 1").await;
+    join_all(CASES.map(|(.., commands)| run(&second, commands))).await;
+    assert_eq!(second.counter("adopted_refused").await, 4);
+    second.wait_for_log("refused after the switch: give the lock an expiry").await;
+
+    for (pattern, cause, _) in CASES {
+        let refusal = adopt(&first, &format!("switch {pattern} --yes --accept unchecked"), 1).await;
+        assert!(refusal.contains(&format!("{} has seen", second.port())), "{pattern}: {refusal}");
+        assert!(refusal.trim_end().ends_with(&format!("--accept {cause}")), "{pattern}: {refusal}");
+    }
+    assert!(fleet[3].command(&["KEYS", "*switch*"]).await.items().is_empty());
+
+    adopt(&first, "switch a:* --yes --accept ttl,expiry", 0).await;
+    adopt(&first, "switch a:*", 0).await;
+}
+
+#[tokio::test]
+async fn ordinary_locks_and_one_dead_primary_prevent_no_switch() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let (first, second) = (start(pending(&fleet)).await, start(pending(&fleet)).await);
+    for commands in [
+        "SETNX lock:a me; EXPIRE lock:a 60; SET lock:a you NX EX 60; SET lock:a me XX KEEPTTL; EVAL RELEASE 1 lock:a me",
+        "SET lock:a me NX EX 30; EVAL ADD 1 lock:a 20000; WATCH lock:a; MULTI; DEL lock:a; EXEC",
+        "EVAL ENTER 1 lock:h me 50000; HINCRBY lock:h me 1; EVAL LEAVE 1 lock:h me; EVAL LEAVE 1 lock:h me",
+        "SELECT 1; GET lock:a; SET lock:b me NX EX 5; DEL lock:b; SET page text NX EX 9000",
+    ] {
+        run(&first, commands).await;
+        run(&second, commands).await;
+    }
+    fleet[0].kill();
+    adopt(&first, SWITCH, 0).await;
+}
+
+#[tokio::test]
+async fn primaries_that_cannot_grant_prevent_the_switch() {
+    let mut fleet = Fleet::start(Kind::any_with(Feature::MaxmemoryPolicy), 4).await;
+    let is_refused = async |proxy: &Proxy, reason: &str| {
+        let refusal = adopt(proxy, SWITCH, 1).await;
+        assert!(refusal.contains("cannot grant locks") && refusal.contains(reason), "{refusal}");
+        run(proxy, "SET lock:a me NX EX 5; DEL lock:a").await;
+    };
+    let proxy = start(pending(&fleet)).await;
+    for server in fleet.iter_mut().take(2) {
+        server.config_set("maxmemory", "1").await;
+    }
+    is_refused(&proxy, "memory").await;
+    (0..2).for_each(|primary| fleet[primary].kill());
+    is_refused(&proxy, "1 of 3").await;
+
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let waiting = pending(&fleet).set("new_set", "wait").set("max_ttl_ms", 3_600_000);
+    is_refused(&Proxy::start(PROXY, waiting).await, "NOQUORUM").await;
+}
+
+#[tokio::test]
+async fn there_is_no_success_while_a_proxy_does_not_answer() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let (first, second) = (start(pending(&fleet)).await, start(pending(&fleet)).await);
+    run(&first, "RLOCKS ADOPTION *lock:*").await;
+    second.pause();
+    assert!(adopt(&first, SWITCH, 1).await.contains("--accept unchecked"));
+
+    run(&first, "RLOCKS ADOPTION *lock:* SWITCH").await;
+    assert!(adopt(&first, SWITCH, 1).await.contains("Repeat this command before you go on"));
+    second.resume();
+    voters(&second, 3).await;
+    adopt(&second, SWITCH, 0).await;
+}
+
+#[tokio::test]
+async fn a_switch_outlasts_the_upstreams_data_until_it_is_cleared() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let adopting = start(relaying(&fleet).set("adopt", "*lock:*")).await;
+    let mut proxy = start(pending(&fleet)).await;
+    adopt(&adopting, SWITCH, 0).await;
+    assert_eq!(take(&adopting, "lock:nightly", "me").await, Value::ok());
+    fleet[3].flushall().await;
+    assert!(take(&proxy, "lock:nightly", "you").await.is_null());
+    proxy.terminate();
+    ended(&proxy).await;
+
+    // Only refills carry it to the restarted proxy.
+    for (primary, refills) in (0..3).zip(1..) {
+        fleet[primary].flushall().await;
+        eventually(async || adopting.counter("refills").await == refills, "the refill").await;
+        voters(&adopting, 3).await;
+    }
+    fleet[3].flushall().await;
+    proxy.restart().await;
+    run(&proxy, "SET lock:later me NX EX 50").await;
+    assert!(!fleet[3].exists("lock:later").await);
+    proxy.terminate();
+    ended(&proxy).await;
+
+    adopt(&adopting, "clear *lock:* --yes", 0).await;
+    proxy.restart().await;
+    run(&proxy, "SET lock:again me NX EX 50").await;
+    assert!(fleet[3].exists("lock:again").await);
+}
+
+#[tokio::test]
+async fn a_client_that_may_not_write_the_switch_on_the_upstream_cannot_set_it() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    fleet[3].command(&["ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@all", "-set"]).await;
+    let mut client = proxy.connect().await;
+    assert_eq!(client.call(&["AUTH", "reader", "secret"]).await, Value::ok());
+    assert!(client.call(&["RLOCKS", "ADOPTION", "*lock:*", "SWITCH"]).await.is_error_with("NOPERM"));
+    run(&proxy, "RLOCKS ADOPTION *lock:*; SET lock:a me NX EX 50").await;
+    assert!(fleet[3].exists("lock:a").await);
+}
