@@ -57,5 +57,5 @@ foreach ([0, 120, 86400] as $seconds) {
     $found = [$one->get(), $other->get(), $other->release(), $one->release(), $other->get()];
     expect("Cache::lock for $seconds s", $found, [true, false, false, true, true]);
 }
-expect('keys on the upstream', $hosts[0]->store()->connection()->keys('adopted:laravel*'), []);
+expect('keys on the upstream', [(bool) $hosts[0]->store()->connection()->keys('adopted:laravel*')], [(bool) getenv('LOCKS_ON_UPSTREAM')]);
 echo "Laravel's scheduler and Cache::lock on two hosts\n";

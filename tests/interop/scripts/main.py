@@ -7,6 +7,7 @@ has the table's SHA-1.
 
 import hashlib
 import os
+import pickle
 import re
 import subprocess
 import tarfile
@@ -30,6 +31,7 @@ FOUND = 118
 
 ROOT = Path("../../..").resolve()
 BUILD = Path("build").resolve()
+STATE = os.environ["LOCK_STATE"]
 KEY = "adopted:scripts"
 # Whole thousands of seconds, so that the time which passes can be rounded away.
 ARGUMENTS = {"value": "me", "same": "me", "ttl_ms": 2_000_000, "ttl_s": 2_000, "channel": "freed", "_": 2}
@@ -102,7 +104,8 @@ def outcome(server, text, keys, arguments, holder):
     """The reply, and the value and the seconds that the key has afterwards."""
     # Scripts that select a database are told this one.
     server.call("SELECT", ARGUMENTS["_"])
-    for key in keys:
+    # After a switch, the first DEL may only remove what the direct run has left on the upstream.
+    for key in keys * 2:
         server.call("DEL", key)
     try:
         if holder:
@@ -123,6 +126,10 @@ def said(word, holder):
 
 def compare(text, form, direct, adopted):
     (deed, *names), replies = (part.split() for part in form.partition("->")[::2])
+    if STATE in ("Pending", "Switched") and re.search(rb"(?i)['\"]select['\"]", text):
+        assert "`adopt`" in outcome(adopted, text, [KEY], [], None)[0], "a pending lock's script has selected a database"
+        return
+
     for holder in (None, b"me", b"you"):
         if deed == "never":
             request = text, [KEY] + [f"{KEY}:{number}" for number in range(5)], ["me"] + [2_000_000] * 6, holder
@@ -141,9 +148,18 @@ def compare(text, form, direct, adopted):
                 assert found[0] == said(replies[place], holder), (holder, found, form)
 
 
+def extract() -> list[bytes]:
+    """The first run reads the packages, and keeps their scripts for the runs in the other states."""
+    kept = Path("target/texts")
+    if STATE == "Adopted":
+        sources = (file for package in packages() for file in files(package) if b"KEYS" in file)
+        kept.parent.mkdir(exist_ok=True)
+        kept.write_bytes(pickle.dumps([text.encode("latin-1") for file in sources for text in literals(file)]))
+    return pickle.loads(kept.read_bytes())
+
+
 def main():
-    texts = (text.encode("latin-1") for package in packages() for file in files(package) if b"KEYS" in file for text in literals(file))
-    texts = {hashlib.sha1(text).hexdigest(): text for text in texts}
+    texts = {hashlib.sha1(text).hexdigest(): text for text in extract()}
     table = re.findall(r"(?m)^(\w{40}) (.*) # (.*)", Path("table.txt").read_text())
     servers = [Client(int(os.environ[name])) for name in ("UPSTREAM_PORT", "ADOPTING_PORT")]
     for digest, form, library in table:

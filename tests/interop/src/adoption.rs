@@ -1,14 +1,14 @@
 //! Checks that a single-server lock library gets its locks from the primaries when the proxy adopts its keys.
 //!
 //! Two hosts go through a lock's whole lifecycle while the upstream loses its data, and then again with one primary
-//! down.
+//! down. Then they lock in the other states: pending, switched and relayed.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use support::servers::{Fleet, Kind, Server, ServerOptions};
-use support::{Driver, Proxy, TIMEOUT, Value};
+use support::{Driver, LockState, Proxy, TIMEOUT, Value};
 
 use crate::Failure;
 use crate::programs::Program;
@@ -54,6 +54,7 @@ pub(crate) async fn check(program: &Program, environment: &Environment, patience
             hosts.expire(&mut servers, "adopted:brief:two").await
         };
         without_one.await.map_err(|what| format!("without one primary: {what}"))?;
+        hosts.move_a_lock(&servers).await.map_err(|what| format!("during a move: {what}"))?;
         Ok(title)
     };
     let stderr_text = || std::fs::read_to_string(errors.path()).unwrap_or_default();
@@ -74,7 +75,7 @@ impl Servers {
         let upstream = Server::start(kind, ServerOptions::default()).await;
         // Some libraries prefix the lock's name.
         let options = stage::options(&primaries, &upstream.address()).set("adopt", "*adopted:*");
-        let options = options.set("max_ttl_ms", EXTENDED_MS);
+        let options = options.set("adopt_pending", "*moving:*,*unused:*").set("max_ttl_ms", EXTENDED_MS);
         let proxy = Proxy::start(stage::binary(), options).await;
         Self { primaries, upstream, proxy }
     }
@@ -159,6 +160,42 @@ impl Hosts {
         expect(!on_upstream, "the upstream has its record".into())?;
         let released = self.one.order(&format!("release {key}")).await?;
         expect(released == "released", format!("release: {released}"))
+    }
+
+    /// The relayed lock comes last, because a library may remember which commands the upstream lacks.
+    async fn move_a_lock(&mut self, servers: &Servers) -> Result<(), String> {
+        self.take("moving:pending").await?;
+        self.hand_over(servers, "moving:pending", LockState::Pending).await?;
+
+        self.take("moving:held").await?;
+        let output = stage::adopt(&servers.proxy.address(), &["switch", "*moving:*", "--yes"]).await;
+        expect(output.as_ref().is_err_and(|text| text.contains("The switch is set.")), format!("{output:?}"))?;
+        self.hand_over(servers, "moving:held", LockState::Pending).await?;
+
+        for (key, state) in [("moving:switched", LockState::Switched), ("relayed:only", LockState::Relayed)] {
+            self.take(key).await?;
+            self.hand_over(servers, key, state).await?;
+        }
+        Ok(())
+    }
+
+    /// A lock that was taken in `state` is refused, extended and released. The other host then gets it.
+    async fn hand_over(&mut self, servers: &Servers, key: &str, state: LockState) -> Result<(), String> {
+        let found = servers.upstream.command(&["KEYS", &format!("*{key}*")]).await;
+        expect(found.items().is_empty() != state.is_on_upstream(), format!("{key} on the upstream: {found:?}"))?;
+        self.is_refused(key).await?;
+
+        let answers = [
+            self.one.order(&format!("extend {key} {EXTENDED_MS}")).await?,
+            self.one.order(&format!("release {key}")).await?,
+            self.other.order(&format!("acquire {key} {TTL_MS}")).await?,
+            self.other.order(&format!("release {key}")).await?,
+        ];
+        let words = answers.each_ref().map(|answer| answer.split(' ').next().unwrap_or_default());
+        expect(
+            matches!(words, ["extended" | "unsupported", "released", "held", "released"]),
+            format!("{key}: {answers:?}"),
+        )
     }
 
     async fn is_refused(&mut self, key: &str) -> Result<(), String> {

@@ -8,11 +8,13 @@
 mod adoption;
 mod exclusion;
 mod hosts;
+mod moving;
 mod programs;
 mod redisson;
 mod sharing;
 mod stage;
 mod stalls;
+mod states;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -73,6 +75,8 @@ async fn run(program: &Program, stage: &Stage) -> Result<String, Failure> {
     let own = stage.of_one_program(&program.name).await;
     match program.kind {
         Kind::Program => programs::run(program, &own.environment, TIMEOUT).await,
+        Kind::OwnLocks => on_this_thread(|| states::check(program, &own.environment, TIMEOUT)),
+        Kind::Moving => on_this_thread(|| moving::check(program, TIMEOUT)),
         Kind::Sharing => sharing::check(program, stage, &own.environment, TIMEOUT).await,
         Kind::Example => hosts::check(program, stage, &own.environment, TIMEOUT).await,
         Kind::Library => {

@@ -15,6 +15,10 @@ use crate::{Failure, sharing};
 pub(crate) enum Kind {
     /// The program tests a Redis client library against the proxy, and checks the results itself.
     Program,
+    /// Likewise for a single-server lock library, in each state of a move.
+    OwnLocks,
+    /// An application that runs while its locks move.
+    Moving,
     /// The program opens many connections to a proxy with `upstream_sharing`. The test runner checks that they need few
     /// upstream connections.
     Sharing,
@@ -69,6 +73,9 @@ pub(crate) fn find(root: &Path, wanted: &[String]) -> Vec<Program> {
                     "redisson" => Kind::Redisson,
                     "redisson/spring-boot" => Kind::SpringBoot,
                     "stalls" => Kind::Stalls,
+                    "moving" => Kind::Moving,
+                    "laravel" | "phpredis-sessions" | "rueidislock" | "scripts" => Kind::OwnLocks,
+                    name if name.starts_with("wake-lists/") => Kind::OwnLocks,
                     _ => kind,
                 };
                 programs.push(Program { name, kind, run });

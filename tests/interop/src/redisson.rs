@@ -72,7 +72,7 @@ pub(crate) fn failure(what: String, errors: &NamedTempFile) -> Failure {
     Failure { what, output: without_stacks.join("\n") }
 }
 
-/// Three primaries, an upstream and two proxies that adopt `lock:*`.
+/// Three primaries, an upstream and two proxies that adopt `lock:*`, with `moving:*` pending.
 struct Servers {
     primaries: Fleet,
     upstream: Server,
@@ -85,6 +85,7 @@ impl Servers {
         let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
         let options = stage::options(&primaries, &upstream.address());
         let options = options.set_all(&[("adopt", "lock:*"), ("upstream_down", "ping"), ("adopt_overwrite", "false")]);
+        let options = options.set("adopt_pending", "moving:*");
         let proxies =
             [Proxy::start(stage::binary(), options.clone()).await, Proxy::start(stage::binary(), options).await];
         Self { primaries, upstream, proxies }
@@ -124,9 +125,12 @@ impl Stage {
              a1 unlock LOCK -> done; a2 try LOCK -> false; b1 try LOCK -> false; a1 unlock LOCK -> done; \
              a1 unlock LOCK -> !IllegalMonitorState; b1 ttl LOCK -> -2; \
              a1 lease LOCK 0 1000 -> true; b1 lease LOCK 30000 30000 -> true; a1 force LOCK -> true; a1 force LOCK -> false";
-        for lock in ["plain lock:a", "plain lock:{a}:1", "spin lock:s"] {
+        for lock in ["plain lock:a", "plain lock:{a}:1", "spin lock:s", "plain moving:a", "plain relayed:a"] {
             self.expect(lock, steps).await?;
         }
+        stage::adopt(&self.servers.proxies[0].address(), &["switch", "moving:*", "--yes"]).await?;
+        self.expect("plain moving:a", steps).await?;
+
         let steps = "a1 lease LOCK 10000 30000 -> true; b1 try plain lock:m:2 -> false; b1 try LOCK -> false; \
              a1 unlock LOCK -> done; b1 try LOCK -> true; b1 unlock LOCK -> done";
         self.expect("multi lock:m", steps).await?;

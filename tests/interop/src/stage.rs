@@ -14,10 +14,6 @@ pub(crate) type Environment = Vec<(String, String)>;
 
 const PASSWORD: &str = "an upstream's password";
 
-/// The key patterns for the proxy's `adopt` setting. There are several, because some libraries add a prefix or a suffix
-/// to a lock's name.
-const ADOPTED: &str = "adopted:*,lock:adopted:*,PHPREDIS_SESSION:*_LOCK";
-
 /// The servers and proxies that all programs in the interoperability tests share.
 pub(crate) struct Stage {
     pub(crate) primaries: Fleet,
@@ -29,8 +25,6 @@ pub(crate) struct Stage {
     guarded: Proxy,
     pub(crate) upstream: Server,
     _guarded_upstream: Server,
-    /// Two proxies that adopt the keys matching [`ADOPTED`], with TTLs of up to a day, and their primaries.
-    adopting: ([Proxy; 2], Fleet),
 }
 
 impl Stage {
@@ -48,12 +42,9 @@ impl Stage {
         let with_tls = options(&primaries, &upstream.address()).argument("--listen").argument(encrypted);
         let proxy = Proxy::start(binary(), with_tls).await;
         let second_proxy = start_proxy(&primaries, &upstream.address()).await;
-        let others = Fleet::start(kind, 3).await;
-        let adopting = || options(&others, &upstream.address()).set("adopt", ADOPTED).set("max_ttl_ms", 86_400_000);
-        let adopting = ([Proxy::start(binary(), adopting()).await, Proxy::start(binary(), adopting()).await], others);
         let options = options(&primaries, &guarded_upstream.address()).upstream_password(PASSWORD);
         let guarded = Proxy::start(binary(), options).await;
-        Self { primaries, proxy, tls, second_proxy, guarded, upstream, _guarded_upstream: guarded_upstream, adopting }
+        Self { primaries, proxy, tls, second_proxy, guarded, upstream, _guarded_upstream: guarded_upstream }
     }
 
     /// Starts a proxy for the test program `name` alone, on which it can simulate upstream outages. Returns that proxy
@@ -79,8 +70,6 @@ impl Stage {
             ("TLS_CA_FILE", self.tls.1.ca_file()),
             ("AUTH_PORT", self.guarded.port().to_string()),
             ("AUTH_PASSWORD", PASSWORD.to_owned()),
-            ("ADOPTING_PORT", self.adopting.0[0].port().to_string()),
-            ("SECOND_ADOPTING_PORT", self.adopting.0[1].port().to_string()),
             ("OUTAGE_PORT", outage_port.to_string()),
             ("SWITCH_PORT", switch_port.to_string()),
             ("PRIMARY_PORTS", ports.join(" ")),
@@ -112,6 +101,14 @@ pub(crate) fn binary() -> PathBuf {
     let binary = own.with_file_name("redlock-proxy");
     assert!(binary.is_file(), "{} is not there: run `cargo build`, or `make interop`", binary.display());
     binary
+}
+
+/// Runs `redlock-proxy adopt` through the proxy at `address`, and returns its output: as an error, unless it exits with 0.
+pub(crate) async fn adopt(address: &str, arguments: &[&str]) -> Result<String, String> {
+    let mut command = tokio::process::Command::new(binary());
+    let output = command.arg("adopt").args(arguments).args(["--via", address]).output().await.expect("it starts");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(text) } else { Err(text) }
 }
 
 pub(crate) fn options(primaries: &Fleet, upstream: &str) -> ProxyOptions {

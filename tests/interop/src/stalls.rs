@@ -1,18 +1,22 @@
 //! Redisson, `ShedLock`, lock4j and redis-py renew locks through generated stalls and delays: on one server, and through two
 //! proxies whose primaries have the same faults. The proxies must lose no lock that the one server keeps.
+//!
+//! Meanwhile, the Java libraries also renew relayed, pending and switched locks, without faults.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use support::{Direction, Driver, Fault, Fleet, Kind, Proxy, ProxyOptions, Random, Relay};
+use support::{Direction, Driver, Fault, Fleet, Kind, LockState, Proxy, ProxyOptions, Random, Relay};
 use tempfile::NamedTempFile;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::programs::Program;
 use crate::redisson::{failure, start};
+use crate::states::Deployment;
 use crate::{Failure, stage};
 
 const LIBRARIES: [&str; 3] = ["redisson", "shedlock", "lock4j"];
+const PATTERNS: &str = "lock:*,job-lock:*,lock4j:*";
 /// The locks of each library, taken a second apart so that their renewals meet different faults.
 const LOCKS: usize = 6;
 const FAULTS: Duration = Duration::from_secs(22);
@@ -34,7 +38,7 @@ async fn compare(program: &Program, seed: u64, errors: &NamedTempFile, patience:
     let relays: Vec<Relay> = fleet.addresses().into_iter().take(UPSTREAM).map(Relay::start).collect();
     let options = ProxyOptions::new(relays[..SINGLE].iter().map(Relay::address))
         .set("upstream", fleet[UPSTREAM].address())
-        .set("adopt", "lock:*,job-lock:*,lock4j:*")
+        .set("adopt", PATTERNS)
         .await_ready();
     let proxies = join_all([options.clone(), options].map(|options| Proxy::start(stage::binary(), options))).await;
     let ports = |number: usize| [relays[SINGLE].port(), proxies[number % 2].port()];
@@ -46,6 +50,10 @@ async fn compare(program: &Program, seed: u64, errors: &NamedTempFile, patience:
     for port in ports(0) {
         pythons.push(start(&redis_py, &[("PRIMARY_PORTS", &port.to_string())], errors, patience).await?);
     }
+    let states = [LockState::Relayed, LockState::Pending, LockState::Switched];
+    let moving = join_all(states.map(|state| Deployment::start(state, PATTERNS))).await;
+    take_in_each(&mut java, &moving, "true").await?;
+
     for number in 0..LOCKS {
         for library in LIBRARIES {
             let taken = take(&mut java, library, ports(number), number).await?;
@@ -64,6 +72,10 @@ async fn compare(program: &Program, seed: u64, errors: &NamedTempFile, patience:
             outcomes.push((library, take(&mut java, library, ports(number + 1), number).await?));
         }
     }
+    take_in_each(&mut java, &moving, "false").await?;
+    let listed = stage::adopt(&moving[0].proxies[0].address(), &["list"]).await?;
+    PATTERNS.split(',').all(|pattern| listed.contains(&format!("\n  - \"{pattern}\""))).then_some(()).ok_or(listed)?;
+
     outcomes.retain(|(_, [is_lost_on_one, _])| !is_lost_on_one);
     let lost: Vec<&str> = outcomes.iter().filter(|(_, [_, is_lost])| *is_lost).map(|(library, _)| *library).collect();
     let summary = format!("one server kept {} locks, of which the proxies lost {}", outcomes.len(), lost.len());
@@ -72,6 +84,19 @@ async fn compare(program: &Program, seed: u64, errors: &NamedTempFile, patience:
     } else {
         Err(format!("{summary}: {lost:?}; {renewed:?}"))
     }
+}
+
+/// New holders try two locks of each library, which Redisson's watchdog renews in one call.
+async fn take_in_each(java: &mut Driver, deployments: &[Deployment], expected: &str) -> Result<(), String> {
+    for deployment in deployments {
+        let port = deployment.proxies[0].port();
+        for order in LIBRARIES.iter().flat_map(|library| [0, 1].map(|number| format!("{library} {port} {number}"))) {
+            let answer = java.order(&order).await?;
+            (answer == expected).then_some(()).ok_or(format!("{order}: {answer}"))?;
+        }
+        deployment.check_place().await?;
+    }
+    Ok(())
 }
 
 /// Returns whether a new holder gets the lock at each port.

@@ -6,7 +6,7 @@ from celery_singleton import Singleton
 import driver
 
 app = Celery(broker="memory://")
-app.conf.update(singleton_backend_url=f"redis://127.0.0.1:{driver.PORTS[0]}", singleton_key_prefix="adopted:")
+app.conf.update(singleton_backend_url=f"redis://127.0.0.1:{driver.PORTS[0]}")
 
 
 @app.task(base=Singleton, raise_on_duplicate=True, name="report")
@@ -19,6 +19,8 @@ class Tasks:
         self.held = {}
 
     def acquire(self, key, ttl_ms):
+        # The library hashes the arguments, so only its prefix can match a pattern.
+        app.conf.singleton_key_prefix = key
         report.lock_expiry = ttl_ms // 1000
         self.held[key] = report.delay(key).id
         return ""
@@ -27,6 +29,7 @@ class Tasks:
         raise NotImplementedError
 
     def release(self, key):
+        app.conf.singleton_key_prefix = key
         # The library deletes the lock without checking its holder.
         if report.get_existing_task_id(report.generate_lock(report.name, [key])) != self.held[key]:
             raise driver.Refused("it is another task's")
