@@ -14,7 +14,13 @@ if known > 0 then redis.pcall('setnx', ARGV[3 + known], '1') end
 local state = 'free'
 if redis.call('exists', KEYS[1]) == 0 then
   for number = 1, tonumber(ARGV[1]) do
-    if number == known or redis.call('exists', ARGV[3 + number]) == 1 then return number end
+    local found = number == known and 1 or redis.pcall('exists', ARGV[3 + number])
+    if found == 1 then return number end
+    if found ~= 0 then
+      if not tostring(found.err):find('non.local key') then return found end
+      return redis.error_reply('ERR adopt_pending cannot be used: the upstream has several shards, '
+        .. 'so a lock cannot read its switch; stop its programs, and use adopt')
+    end
   end
 else
   local kind, left = redis.pcall('type', KEYS[1]).ok, redis.pcall('pttl', KEYS[1])

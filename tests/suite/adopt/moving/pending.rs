@@ -55,13 +55,26 @@ async fn locks_move_from_an_upstream_with_hash_slots() {
 }
 
 #[tokio::test]
-async fn no_pending_pattern_is_suggested_for_an_upstream_with_several_shards() {
+async fn pending_locks_are_neither_suggested_nor_served_for_an_upstream_with_several_shards() {
     let kind = Kind::any_with(Feature::ClusterBus);
     let (primaries, upstream) = tokio::join!(Fleet::start(kind, 1), Cluster::start(kind, 2, 0));
     let proxy = start(patient(primaries.addresses()).set("upstream", upstream.address(0))).await;
     take(&proxy, "lock:a", "me").await;
     let listed = adopt(&proxy, "list", 0).await;
     assert!(listed.contains("several shards") && !listed.contains("adopt_pending"), "{listed}");
+
+    // One of the two shards lacks the switch.
+    let mut replies = Vec::new();
+    for shard in 0..2 {
+        let proxy = start(
+            patient(primaries.addresses()).set("upstream", upstream.address(shard)).set("adopt_pending", "lock:*"),
+        )
+        .await;
+        for number in 0..10 {
+            replies.push(take(&proxy, &format!("lock:{number}"), "me").await);
+        }
+    }
+    assert!(replies.iter().any(|reply| reply.is_error_with("ERR adopt_pending cannot be used")), "{replies:?}");
 }
 
 #[tokio::test]
