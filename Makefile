@@ -66,7 +66,7 @@ test-long: setup
 	exit $$status
 
 .PHONY: worlds
-worlds: ## 1,000 random simulated worlds, or REDLOCK_SEEDS= (3 min, once built)
+worlds: ## 1,000 random simulated worlds, or REDLOCK_SEEDS= (5 min, once built)
 	$(optimized) --test simulation -- random_worlds
 
 # What `test-long`, `worlds` and `fuzz` need, for CI to build while other tests wait for their servers.

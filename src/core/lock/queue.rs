@@ -455,7 +455,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         }
         for name in names.iter() {
             if let Some(line) = self.lines.get_mut(name) {
-                line.vacancy.begin(self.context.now);
+                line.begin(&self.context);
             }
         }
         self.sync_all(&names);
@@ -471,7 +471,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         for (key, name) in waiter.names.iter().enumerate() {
             let Some(line) = self.lines.get_mut(name) else { continue };
             if reserved.contains(&key) {
-                line.insert(Rank { listed, id }, &self.context);
+                line.insert(Rank { listed, id });
             } else {
                 line.remove(waiter.rank);
             }

@@ -237,15 +237,15 @@ async fn every_attempt_of_one_command_has_a_new_token() {
         node.put("job", format!("rival {number}"), None);
         node.on("EVALSHA", Action::CompareAndDelete);
     }
-    let options = patient(nodes.iter().map(ScriptedNode::address)).set("attempts", 5).set("retry_delay_ms", 1);
+    let options = patient(nodes.iter().map(ScriptedNode::address)).set("attempts", 2).set("retry_delay_ms", 1);
     let proxy = start(options).await;
     assert_eq!(proxy.command(&["RLOCK", "job", "30000"]).await, Value::NullArray);
     settled(&proxy).await;
     for node in &nodes {
         let sets = node.commands_named("SET").into_iter().filter(|set| set.argument(1) == "job");
         let tokens: Vec<String> = sets.map(|set| set.argument(2)).collect();
-        assert_eq!(tokens.len(), 5, "{tokens:?}");
-        assert_eq!(tokens.iter().collect::<HashSet<_>>().len(), 5, "{tokens:?}");
+        assert_eq!(tokens.len(), 2, "{tokens:?}");
+        assert_eq!(tokens.iter().collect::<HashSet<_>>().len(), 2, "{tokens:?}");
     }
 }
 

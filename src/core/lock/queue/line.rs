@@ -139,11 +139,10 @@ impl<E: Clone> Line<E> {
         self.remote.as_ref().map(|remote| &remote.roster)
     }
 
-    pub(super) fn insert(&mut self, rank: Rank, context: &Context) {
+    pub(super) fn insert(&mut self, rank: Rank) {
         if self.places.is_empty() {
             // Releases were not reported while no waiter was listed.
             self.vacancy = Vacancy::default();
-            self.announce_at = context.now.after(context.round_trip + NOTICE_MARGIN);
         }
         if self.places.insert(rank.place(), rank.listed).is_none() {
             self.note_change();
@@ -163,6 +162,14 @@ impl<E: Clone> Line<E> {
             self.vacancy = Vacancy::default();
             self.is_settled = false;
             self.announce_at = Moment::END;
+        }
+    }
+
+    /// A waiter begins an attempt or a read. If that is slow, later requests at other proxies must not overtake it.
+    pub(super) fn begin(&mut self, context: &Context) {
+        self.vacancy.begin(context.now);
+        if !self.places.is_empty() {
+            self.announce_at = self.announce_at.min(context.now.after(context.round_trip + NOTICE_MARGIN));
         }
     }
 
