@@ -6,31 +6,40 @@
 
 use std::time::{Duration, Instant};
 
-use support::{Direction, Fault, Fleet, Kind, Proxy, ScriptedNode, Server, Value, eventually, unique_key};
+use support::{ByteClient, Direction, Fault, Fleet, Kind, Proxy, ScriptedNode, Server, Value, eventually, unique_key};
 
 use crate::common::{
     LONGEST_TTL, RAISE_MAX_TTL, Rig, a_quorum_holds, drift, every_primary_holds, every_rig, granted, no_primary_holds,
     occupy, outlive, patient, reasons, settled, start, take, three_and_five,
 };
 
-/// A lock that no client holds or can get, because each primary stores a different rival's token. RLOCK on it keeps
-/// retrying for many seconds or until `give_up` is called, which blocks all later replies on that connection.
+/// A lock that no client holds or can get, because each primary stores a different rival's token. A series of
+/// RLOCKs on it backs off for many seconds or until `give_up` is called, which blocks all later replies on that connection.
 struct Contested {
     key: String,
     fleet: &'static Fleet,
 }
 
 impl Contested {
-    /// Stores a different rival's token for one lock on each of `count` primaries, and starts a proxy that keeps
-    /// retrying such a lock for many seconds.
+    /// Each backs off for half a second on average.
+    const REQUESTS: usize = 40;
+
+    /// Stores a different rival's token for one lock on each of `count` primaries, and starts a proxy that retries
+    /// such a lock once.
     async fn start(kind: Kind, count: usize) -> (Self, Proxy) {
         let fleet = Rig::shared(kind, count).await.fleet;
         let contested = Self { key: unique_key("contested"), fleet };
         for (number, server) in fleet.iter().enumerate() {
             occupy(server, &contested.key, &format!("rival {number}")).await;
         }
-        let options = patient(fleet.addresses()).set("attempts", 100).set("retry_delay_ms", 10);
+        let options = patient(fleet.addresses()).set("attempts", 2).set("retry_delay_ms", 1_000);
         (contested, start(options).await)
+    }
+
+    async fn block(&self, client: &mut ByteClient) {
+        for _ in 0..Self::REQUESTS {
+            client.send(&["RLOCK", &self.key, "30000"]).await;
+        }
     }
 
     /// Deletes the rivals' records, so that the lock can be acquired.
@@ -50,7 +59,7 @@ async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
         let fleet = contested.fleet;
         let key = &unique_key("trap8");
         let mut client = proxy.connect().await;
-        client.send(&["RLOCK", &contested.key, "30000"]).await;
+        contested.block(&mut client).await;
         client.send(&["RLOCK", key, "3000"]).await;
         eventually(async || fleet.holding(key).await == count, "the lock to be won").await;
         for server in fleet.iter() {
@@ -60,7 +69,7 @@ async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
         outlive(&fleet[0], "3000").await;
         contested.give_up().await;
 
-        client.read_reply().await;
+        client.read_replies(Contested::REQUESTS).await;
         let late = client.read_reply().await;
         assert!(late.is_error_with("NOQUORUM") && late.text().contains("answered too late"), "{late:?}");
         no_primary_holds(fleet, key).await;
@@ -123,12 +132,17 @@ async fn grants_that_arrive_after_the_ttl_are_no_lock() {
 #[tokio::test]
 async fn a_lock_won_on_a_late_retry_has_its_full_validity() {
     for (kind, count) in three_and_five() {
-        let (contested, proxy) = Contested::start(kind, count).await;
-        let mut client = proxy.connect().await;
+        let (contested, _) = Contested::start(kind, count).await;
+        let rig = Rig::shared_relayed(kind, count, &[]).await;
+        let mut client = rig.proxy.connect().await;
+
+        // The split vote arrives late, when the rivals are gone.
+        rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
         let sent = Instant::now();
         client.send(&["RLOCK", &contested.key, "30000"]).await;
         outlive(&contested.fleet[0], "1500").await;
         contested.give_up().await;
+        rig.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Forward));
 
         let lock = granted(&client.read_reply().await);
         let waited = i64::try_from(sent.elapsed().as_millis()).expect("the duration is in range");
@@ -137,7 +151,7 @@ async fn a_lock_won_on_a_late_retry_has_its_full_validity() {
             waited > 1_500 && (0..waited / 2).contains(&counted),
             "{counted} ms of a command of {waited} ms were counted"
         );
-        assert!(proxy.counter("rlock_split_retries").await > 0);
+        assert!(rig.proxy.counter("rlock_split_retries").await > 0);
     }
 }
 
@@ -151,13 +165,13 @@ async fn extension_stuck_for_longer_than_its_ttl_is_noquorum() {
         let mut client = proxy.connect().await;
         let key = &unique_key("trap10");
         let lock = take(&mut client, fleet, key, LONGEST_TTL).await;
-        client.send(&["RLOCK", &contested.key, "30000"]).await;
+        contested.block(&mut client).await;
         client.send(&["REXTEND", key, &lock.token, "3000"]).await;
         eventually(async || proxy.counter("rextend_extended").await == 1, "the lock to be extended").await;
         outlive(&fleet[0], "3000").await;
         contested.give_up().await;
 
-        client.read_reply().await;
+        client.read_replies(Contested::REQUESTS).await;
         let late = client.read_reply().await;
         assert!(late.is_error_with("NOQUORUM") && late.text().contains("answered too late"), "{late:?}");
         // The previously reported validity still holds.
