@@ -55,7 +55,14 @@ impl Coordinator {
                 };
             }
             let began = self.clock.now();
-            let ended = self.wait_in_queue(&mut request, &client).await;
+            let ended = 'wait: {
+                let Ok(position) = self.join_queues(&request) else {
+                    break 'wait Box::pin(self.reject(&mut request, &client)).await;
+                };
+                self.log_wait_begin(&request);
+                Waiter::new(&self, position, &mut request, &client).run().await
+            };
+
             self.log_wait_end(&request, began, &ended);
             if let Some(stats) = self.stats().filter(|_| !matches!(ended, Waited::Rejected(_))) {
                 stats.on_wait(&request.resources, self.clock.now().since(began));
@@ -102,22 +109,17 @@ impl Coordinator {
         if left < ROUND_MAX_DURATION { left.max(2 * self.round_trip()) } else { left }
     }
 
-    async fn wait_in_queue(self: &Arc<Self>, request: &mut AcquireRequest, client: &ClientPresence) -> Waited {
-        let mut waiter = match self.join_queues(request) {
-            Ok(position) => {
-                self.log_wait_begin(request);
-                Waiter::new(self, position, request, client)
-            }
-            Err(JoinError::Closed) => return Waited::Rejected(JoinError::Closed),
-            Err(JoinError::Full) => {
-                let deadline = Instant::now() + request.wait;
-                return match Box::pin(self.take_over_if_held(request, client, deadline)).await {
-                    Some(Decided::Granted(attempt)) => Waited::Won(attempt),
-                    _ => Waited::Rejected(JoinError::Full),
-                };
-            }
-        };
-        waiter.run().await
+    /// Answers a request that cannot join the queue. An owner needs no place to take its own lock over.
+    async fn reject(self: &Arc<Self>, request: &mut AcquireRequest, client: &ClientPresence) -> Waited {
+        if self.queues.is_closed() {
+            return Waited::Rejected(JoinError::Closed);
+        }
+
+        let deadline = Instant::now() + request.wait;
+        match self.take_over_if_held(request, client, deadline).await {
+            Some(Decided::Granted(attempt)) => Waited::Won(attempt),
+            _ => Waited::Rejected(JoinError::Full),
+        }
     }
 }
 

@@ -143,20 +143,28 @@ impl Coordinator {
         let woken = Arc::new(Notify::new());
         let id = self
             .change_queues(|queues| queues.join(&request.resources, request.kind.into(), owner, Arc::clone(&woken)))?;
-        Ok(Position { queues: &self.queues, id, woken, exit: Exit::Cancelled })
+        Ok(Position { queues: &self.queues, id, woken, has_left: false })
     }
 }
 
-/// A guard for one waiter's place in the queues, which it leaves for the reason in `exit` when this is dropped.
+/// A guard for one waiter's place in the queues. Dropping it cancels the wait.
 pub(super) struct Position<'a> {
     queues: &'a WaitQueues,
     pub(super) id: WaiterId,
     pub(super) woken: Arc<Notify>,
-    pub(super) exit: Exit,
+    has_left: bool,
+}
+
+impl Position<'_> {
+    pub(super) fn leave(&mut self, exit: &Exit) {
+        if !std::mem::replace(&mut self.has_left, true) {
+            self.queues.change(|queues| queues.leave(self.id, exit));
+        }
+    }
 }
 
 impl Drop for Position<'_> {
     fn drop(&mut self) {
-        self.queues.change(|queues| queues.leave(self.id, &self.exit));
+        self.leave(&Exit::Cancelled);
     }
 }

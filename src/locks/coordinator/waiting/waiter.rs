@@ -111,7 +111,7 @@ impl<'a> Waiter<'a> {
     async fn take_over(&mut self) -> ControlFlow<Waited> {
         match self.coordinator.take_over_if_held(self.request, self.client, self.deadline).await {
             Some(Decided::Granted(attempt)) => {
-                self.position.exit = Exit::TookOver;
+                self.position.leave(&Exit::TookOver);
                 return Break(Waited::Won(attempt));
             }
             Some(Decided::Held) if self.request.kind.permits().is_none() => self.meet_holder(),
@@ -223,21 +223,26 @@ impl<'a> Waiter<'a> {
     async fn time_out(&mut self) -> Waited {
         let id = self.position.id;
         let (failure, rank) = self.coordinator.queues.read(|queues| (queues.failure(id), queues.rank(id)));
-        self.position.exit = Exit::TimedOut;
+
         if failure.is_some() || self.has_reason() {
-            return Waited::Expired(failure);
+            return self.expire(failure);
         }
 
         self.request.wait = Duration::ZERO;
         match self.coordinator.contend(self.request, rank, self.client).await {
             Decided::Granted(attempt) => self.win(attempt),
-            Decided::Held | Decided::Split(_) => Waited::Expired(None),
-            Decided::Unsettled(_, reason) => Waited::Expired(Some(reason)),
+            Decided::Held | Decided::Split(_) => self.expire(None),
+            Decided::Unsettled(_, reason) => self.expire(Some(reason)),
         }
     }
 
+    fn expire(&mut self, failure: Option<NoQuorum>) -> Waited {
+        self.position.leave(&Exit::TimedOut);
+        Waited::Expired(failure)
+    }
+
     fn win(&mut self, attempt: Attempt) -> Waited {
-        self.position.exit = exit_with(&attempt, self.request, self.coordinator.clock.now());
+        self.position.leave(&exit_with(&attempt, self.request, self.coordinator.clock.now()));
         Waited::Won(attempt)
     }
 

@@ -31,6 +31,10 @@ struct Stage {
     started: Barrier,
 }
 
+/// The processes of all scenarios together would leave two slow cores no time to start the last holders.
+const SIDE_BY_SIDE: usize = 9;
+const _: () = assert!((SCENARIOS.len() - 1).is_multiple_of(SIDE_BY_SIDE), "each group fills the barrier");
+
 #[tokio::main]
 async fn main() -> ExitCode {
     let only: Vec<String> = std::env::args().skip(1).collect();
@@ -40,7 +44,7 @@ async fn main() -> ExitCode {
         built: std::env::current_exe().expect("a path").with_file_name(""),
         holders: HOLDERS.iter().filter(|it| only.is_empty() || only.iter().any(|name| name == it.name)).collect(),
         starting: Mutex::default(),
-        started: Barrier::new(SCENARIOS.len() - 1),
+        started: Barrier::new(SIDE_BY_SIDE),
     };
     assert!(!stage.holders.is_empty(), "the holders are {:?}", HOLDERS.map(|holder| holder.name));
     assert!(
@@ -53,11 +57,13 @@ async fn main() -> ExitCode {
             test_packages(&stage, former.as_ref()).await;
         }
     };
-    // For 440 waiters, an unoptimized proxy needs a tenth of a core, which the other scenarios' 300 processes do not leave.
+    // For 440 waiters, an unoptimized proxy needs a tenth of a core, which the other scenarios' processes do not leave.
     let [crowded @ Scenario::ManyWaiters, others @ ..] = SCENARIOS else { unreachable!("it is the first") };
     let (first, ()) = tokio::join!(Box::pin(crowded.run(&stage)), packages);
     let mut rows = vec![first];
-    rows.extend(join_all(others.map(|scenario| Box::pin(scenario.run(&stage)))).await);
+    for group in others.chunks(SIDE_BY_SIDE) {
+        rows.extend(join_all(group.iter().map(|scenario| Box::pin(scenario.run(&stage)))).await);
+    }
     rows.extend(run_errands(&stage).await);
     let names: Vec<&str> = stage.holders.iter().map(|holder| holder.name).collect();
     println!("| | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));
