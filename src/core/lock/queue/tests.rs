@@ -70,10 +70,10 @@ impl Standbys {
         match chore {
             _ if self.is_cut => {}
             Chore::Publish(lock, it) => {
-                other.handle_notice(&lock, &QueueNotice::parse(&it.to_string()).expect("its format"))
+                other.handle_notice(&lock, &QueueNotice::parse(&it.to_string()).expect("its format"));
             }
             Chore::Beat(it) => {
-                other.handle_heartbeat(from as u64, Heartbeat::parse(&it.to_string()).expect("its format"))
+                other.handle_heartbeat(from as u64, Heartbeat::parse(&it.to_string()).expect("its format"));
             }
             Chore::AskToResend(_) => other.handle_resend_request(),
             _ => {}
