@@ -102,7 +102,7 @@ key_prefix: "" # text, at most 256 bytes
 # Maximum WAIT time that a client may request.
 max_wait_ms: 3600000 # milliseconds, 0 to 86400000
 
-# With 3 or more, a split vote is retried until the race has a winner. A lower value limits the attempts, so all may get null.
+# With 3 or more, a race is retried until it has a winner. A lower value limits the attempts, so all may get null.
 attempts: 3 # attempts, 1 to 100
 
 # If `attempts` is a limit, the maximum random backoff before the second attempt. It doubles with each further attempt.

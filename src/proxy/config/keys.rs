@@ -295,7 +295,7 @@ keys! {
     MAX_WAIT_MS: Integer = "max_wait_ms", "milliseconds", Integer::within(limits::MAX_WAIT_MS, limits::MAX_WAIT_MS_DEFAULT),
         "Maximum WAIT time that a client may request.";
     ATTEMPTS: Integer = "attempts", "attempts", Integer::within(limits::ATTEMPTS, limits::ATTEMPTS_DEFAULT),
-        "With 3 or more, a split vote is retried until the race has a winner. A lower value limits the attempts, so all may get null.";
+        "With 3 or more, a race is retried until it has a winner. A lower value limits the attempts, so all may get null.";
     RETRY_DELAY_MS: Integer = "retry_delay_ms", "milliseconds", Integer::within(limits::RETRY_DELAY_MS, limits::RETRY_DELAY_MS_DEFAULT),
         "If `attempts` is a limit, the maximum random backoff before the second attempt. It doubles with each further attempt.";
     CLOCK_DRIFT_FACTOR: Special = "clock_drift_factor", "fraction of the ttl",
