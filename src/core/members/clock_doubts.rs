@@ -120,6 +120,6 @@ impl Membership {
         }
 
         self.has_changed = true;
-        self.update_standings();
+        
     }
 }

@@ -15,7 +15,7 @@ use core::time::Duration;
 use super::clock_doubts::{Doubt, StepSpan};
 use super::clock_watch::{ClockReading, ClockWatch, Gain, RESOLUTION};
 use super::peer::KnownPrimary;
-use super::{MarkerState, Membership, QuarantineReason, process_of};
+use super::{Membership, QuarantineReason, process_of};
 use crate::limits::{CLOCK_GAIN, MARKING_RETRY_DELAY};
 use crate::lock::{Drift, Moment, NodeId, NodeSet};
 
@@ -41,6 +41,10 @@ pub(super) struct KnownClock {
     /// The last span that was read as refuted. An older snapshot can bring its report back.
     pub(super) refuted: Option<StepSpan>,
 }
+
+/// What the unclassified steps call for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict { DataLoss, HoldBack, IgnoreVotes }
 
 /// A step by which grants are held back.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -85,7 +89,8 @@ impl KnownClock {
         self.read_at = self.read_at.max(Some(reading.asked));
         let baseline = self.watch.baseline_micros().unwrap_or(0);
         let Some(gain) = self.watch.observe(reading).filter(|_| !is_accounted_for) else { return false };
-        let earlier = self.step.map_or_else(Gain::default, |_| self.gain);
+        
+let earlier = self.step.map_or_else(Gain::default, |_| self.gain);
         self.gain = Gain { least: earlier.least + gain.least, most: earlier.most + gain.most, ..gain };
         self.step.get_or_insert(reading.answered);
         if gain.least > RESOLUTION || self.doubt.is_some() {
@@ -140,7 +145,8 @@ impl Membership {
         let clock = &mut self.peers[node.index()].clock;
         let (until, _) = clock.witnessed.filter(|(until, due)| *due <= now && now < *until)?;
         clock.witnessed = Some((until, now.after(MARKING_RETRY_DELAY / 2)));
-        // A stored gain never falls, so a bound that a stall has inflated gets the time to be narrowed first.
+        
+// A stored gain never falls, so a bound that a stall has inflated gets the time to be narrowed first.
         let is_recent = |it: ClockReading| now.since(it.answered) < 2 * self.rules.probe_interval;
         let settled = |gain: &Gain| if gain.slow_reading.is_some_and(is_recent) { gain.least } else { gain.most };
         let span = clock.doubt.map(|doubt| doubt.span);
@@ -158,7 +164,8 @@ impl Membership {
                 (step.gains[node.index()], step.until, self.has_changed) = (clock.gain, until, true);
             }
         }
-        for gain in self.tolerated.iter_mut().filter_map(|step| step.gains.get_mut(node.index())) {
+        
+for gain in self.tolerated.iter_mut().filter_map(|step| step.gains.get_mut(node.index())) {
             let before = gain.most;
             gain.narrow(reading, self.rules.drift);
             self.has_changed |= gain.most < before;
@@ -166,61 +173,71 @@ impl Membership {
     }
 
     /// Decides once every other primary has been probed since the step, or the wait for that has timed out.
-    pub(super) fn classify_clock_steps(&mut self, now: Moment) {
-        if self.tolerated.first().is_some_and(|step| step.until <= now) {
-            self.tolerated.remove(0);
-            self.has_changed = true;
-        }
-        let is_decidable = |since: Moment| {
-            // Wait for unreachable primaries too: if all links were lost together, it was the proxy that was suspended.
-            // But they cannot change the verdict on a majority's small steps.
-            let small =
-                self.peers.iter().filter(|peer| peer.clock.step.is_some() && peer.clock.gain.least <= CLOCK_GAIN);
-            let is_settled = small.count() >= self.rules.quorum.blocking();
-            let matters =
-                |peer: &&KnownPrimary| peer.clock.step.is_none() && (peer.is_reached == Some(true) || !is_settled);
-            let mut others = self.peers.iter().filter(|peer| peer.run.is_some()).filter(matters);
-            now >= self.classification_deadline(since) || others.all(|peer| peer.clock.read_at >= Some(since))
-        };
-        if self.peers.iter().filter_map(|peer| peer.clock.step).any(is_decidable) {
-            self.decide_clock_steps(now);
-        }
-    }
+pub(super) fn classify_clock_steps(&mut self, now: Moment) {
+if self.tolerated.first().is_some_and(|step| step.until <= now) { self.tolerated.remove(0); self.has_changed = true; }
+
+let is_decidable = |since| now >= self.classification_deadline(since) || self.has_read_clocks_since(since);
+if self.peers.iter().filter_map(|peer| peer.clock.step).any(is_decidable) { self.decide_clock_steps(now); }
+}
+
+/// Unreachable primaries matter too: if all links were lost together, it was the proxy that was suspended. But they cannot
+/// change the verdict on a majority's small steps.
+fn has_read_clocks_since(&self, since: Moment) -> bool {
+let small = self.stepped().filter(|clock| clock.gain.least <= CLOCK_GAIN).count();
+let is_settled = small >= self.rules.quorum.blocking();
+
+let others = self.peers.iter().filter(|peer| peer.run.is_some() && peer.clock.step.is_none());
+others.filter(|peer| peer.is_reached == Some(true) || !is_settled).all(|peer| peer.clock.read_at >= Some(since))
+}
+
+/// The clocks whose steps are unclassified.
+fn stepped(&self) -> impl Iterator<Item = &KnownClock> { self.peers.iter().map(|peer| &peer.clock).filter(|clock| clock.step.is_some()) }
 
     #[cold]
-    fn decide_clock_steps(&mut self, now: Moment) {
-        let (blocking, until) = (self.rules.quorum.blocking(), now.after(self.quarantine()));
-        let stepped = || self.peers.iter().filter(|peer| peer.clock.step.is_some());
-        let gain = |peer: &KnownPrimary| peer.clock.step.map_or_else(Gain::default, |_| peer.clock.gain);
-        let gains: Vec<Gain> = self.peers.iter().map(gain).collect();
-        let total = gains.iter().map(|it| it.least).max().unwrap_or_default() + self.tolerated_gain(|it| it.least);
-        let is_small =
-            total <= CLOCK_GAIN && stepped().all(|peer| peer.clock.ignored_until.is_none_or(|until| until <= now));
-        let is_refutable = stepped().all(|peer| peer.clock.doubt.is_some());
-        let ahead = self.peers.iter().filter(|peer| peer.is_clock_ahead()).count();
-        // Clocks are seldom stepped at the same moment, so the first may have been taken for a minority.
-        let is_lost = |peer: &KnownPrimary| peer.loss.is_some() || peer.is_marked(MarkerState::Forgot);
-        let unrefilled = self.peers.iter().filter(|peer| !peer.is_clock_ahead() && is_lost(peer));
-        let is_tolerated = is_small && ahead + unrefilled.count() >= blocking;
-        for peer in self.peers.iter_mut().filter(|peer| peer.clock.step.is_some()) {
-            peer.clock.step = None;
-            if !is_tolerated && ahead < blocking {
-                peer.record_loss(QuarantineReason::ClockStepped);
-            } else if !is_tolerated {
-                (peer.clock.ignored_until, peer.clock.witnessed) = (Some(until), Some((until, now)));
-                self.quarantines += 1;
-            }
-        }
-        if is_tolerated {
-            let unread = self.rules.quorum.nodes().filter(|it| self.peers[it.index()].is_reached != Some(true));
-            let unread = (unread.collect(), self.classification_deadline(now));
-            self.tolerated.push(ToleratedStep { gains, until, unread, is_refutable });
-            self.peers.iter_mut().for_each(|peer| peer.clock.witnessed = Some((until, now)));
-            // Their validities rest on records that the step has shortened.
-            self.views.void(self.views.current);
-        }
-        self.update_standings();
-    }
+fn decide_clock_steps(&mut self, now: Moment) {
+let verdict = self.step_verdict(now);
+let until = now.after(self.quarantine());
+if verdict == Verdict::HoldBack { self.tolerate_steps(now, until); }
+
+for peer in self.peers.iter_mut().filter(|peer| peer.clock.step.is_some()) {
+peer.clock.step = None;
+match verdict {
+Verdict::HoldBack => {}
+Verdict::DataLoss => peer.record_loss(QuarantineReason::ClockStepped),
+Verdict::IgnoreVotes => { peer.clock.ignored_until = Some(until); peer.clock.witnessed = Some((until, now)); self.quarantines += 1; }
+}
+}
+self.has_changed = true;
+}
+
+/// The rule of this module.
+fn step_verdict(&self, now: Moment) -> Verdict {
+let gain = self.stepped().map(|clock| clock.gain.least).max().unwrap_or_default();
+let follows_large_step = self.stepped().any(|clock| clock.ignored_until > Some(now));
+let is_small = gain + self.tolerated_gain(|it| it.least) <= CLOCK_GAIN && !follows_large_step;
+
+// Clocks are seldom stepped at the same moment, so the first may have been taken for a minority.
+let is_lost = |peer: &KnownPrimary| peer.standing.loss().is_some() || peer.standing.is_recovering();
+let affected = self.peers.iter().filter(|peer| peer.is_clock_ahead() || is_lost(peer)).count();
+let ahead = self.peers.iter().filter(|peer| peer.is_clock_ahead()).count();
+
+let blocking = self.rules.quorum.blocking();
+if is_small && affected >= blocking { Verdict::HoldBack } else if ahead >= blocking { Verdict::IgnoreVotes } else { Verdict::DataLoss }
+}
+
+fn tolerate_steps(&mut self, now: Moment, until: Moment) {
+let gain = |peer: &KnownPrimary| if peer.clock.step.is_some() { peer.clock.gain } else { Gain::default() };
+let unread = self.rules.quorum.nodes().filter(|it| self.peers[it.index()].is_reached != Some(true));
+let step = ToleratedStep {
+gains: self.peers.iter().map(gain).collect(), until, unread: (unread.collect(), self.classification_deadline(now)),
+is_refutable: self.stepped().all(|clock| clock.doubt.is_some()),
+};
+self.tolerated.push(step);
+self.peers.iter_mut().for_each(|peer| peer.clock.witnessed = Some((until, now)));
+
+// The validities of the rounds in flight rest on records that the step has shortened.
+self.views.void(self.views.current);
+}
 
     /// The deadline for deciding about a step that was seen at `since`.
     pub(super) fn classification_deadline(&self, since: Moment) -> Moment {

@@ -14,8 +14,8 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::peer::KnownPrimary;
-use super::standing::Standing;
-use super::{Epoch, Marker, MarkerState, Marks, Membership, QuarantineReason, sources_needed};
+use super::standing::{Event, Standing};
+use super::{Epoch, Marker, Marks, Membership, QuarantineReason, sources_needed};
 use crate::limits::GRACE_RENEWAL;
 use crate::lock::{Moment, NodeId};
 
@@ -50,7 +50,7 @@ impl Membership {
 
     /// The primaries whose markers show a grace period, whether or not they can vote in it.
     pub fn marked_for_grace(&self) -> impl Iterator<Item = NodeId> {
-        self.quorum().nodes().filter(|node| self.peers[node.index()].is_in_grace())
+        self.quorum().nodes().filter(|node| self.peers[node.index()].standing.takes_reclaims())
     }
 
     /// Records the copy of a grace period's marker that a handshake has found after its first probe.
@@ -64,45 +64,59 @@ impl Membership {
     }
 
     /// Records that a renewal which could reclaim its lock has found no quorum.
-    pub fn want_grace(&mut self) {
-        for quarantine in self.peers.iter_mut().filter_map(KnownPrimary::quarantine_mut) {
-            self.has_changed |= !core::mem::replace(&mut quarantine.wants_grace, true);
-        }
-    }
+pub fn want_grace(&mut self) {
+for peer in &mut self.peers {
+self.has_changed |= peer.standing.quarantine().is_some_and(|it| !it.wants_grace);
+peer.apply(Event::GraceWanted);
+}
+}
 
     /// Whether members have lost their data, and the others that answer can neither grant a lock nor refill them.
-    pub(super) fn has_lost_majority(&self) -> bool {
-        let is_lost = |peer: &&KnownPrimary| peer.is_marked(MarkerState::Forgot);
-        let lost = self.members().filter(is_lost).count();
-        let away = self.members().filter(|peer| !is_lost(peer) && peer.is_reached == Some(false)).count();
-        let needed = |members| self.quorum().needed().min(sources_needed(members));
-        lost > 0 && self.newest().is_some_and(|members| members.names().len() - lost - away < needed(members))
-    }
+pub(super) fn has_lost_majority(&self) -> bool {
+let Some(members) = self.newest() else { return false };
+
+// Members that are only unreachable may return with their records.
+if !self.members().any(|peer| peer.standing.is_recovering()) { return false; }
+
+let unusable = self.members().filter(|peer| peer.standing.is_recovering() || peer.is_reached == Some(false));
+let usable = members.names().len() - unusable.count();
+let can_grant = usable >= self.quorum().needed();
+let can_refill = usable >= sources_needed(members);
+!can_grant && !can_refill
+}
 
     /// Returns the write that begins the primary's grace period, and when it is due.
-    pub(super) fn grace_write(&self, peer: &KnownPrimary, found: &Marks, now: Moment) -> Option<(Marks, Moment)> {
-        let (Standing::Quarantined(quarantine) | Standing::Intact(quarantine)) = peer.standing else { return None };
-        let (marker, newest) = peer.marker().zip(self.newest.as_ref()).filter(|_| quarantine.wants_grace)?;
-        // A member that knows of the losses can form no quorum with a replaced server.
-        let knows = |it: &&KnownPrimary| it.loss.is_none() && self.knows_all_losses(it);
-        let (knowing, total) = (self.members().filter(knows).count(), newest.members.names().len());
-        let is_unfenced = |it: &KnownPrimary| it.server.has_unfenced_predecessor && it.is_marked(MarkerState::Forgot);
-        // One that is away can, so a replaced server must have stopped voting.
-        let fencing = match knowing {
-            _ if knowing == total => Duration::ZERO,
-            _ if knowing > total / 2 && knows(&peer) && !self.members().any(is_unfenced) => self.rules.confirmation,
-            _ => return None,
-        };
-        // The previous members of the set must be unable to grant, too.
-        let is_only_set =
-            self.rival.is_none() && (newest.is_settled || self.previous_blocked_for(Duration::ZERO).is_some());
-        let is_needed = self.has_lost_majority() && !self.is_restoring(now);
-        let bounds = self.bounds();
-        let due = now.after((bounds.grace_delay() + fencing).saturating_sub(peer.waited(now)));
-        let written =
-            || Marks { marker: Some(Marker { is_in_grace: true, ..marker.clone() }.encode()), ..found.clone() };
-        (is_needed && is_only_set && !peer.is_exposed()).then(|| (written(), due))
-    }
+pub(super) fn grace_write(&self, peer: &KnownPrimary, found: &Marks, now: Moment) -> Option<(Marks, Moment)> {
+let (Standing::Quarantined(quarantine) | Standing::Intact(quarantine)) = peer.standing else { return None };
+
+let is_needed = quarantine.wants_grace && self.has_lost_majority() && !self.is_restoring(now);
+if !is_needed || !self.is_only_granter() || peer.is_exposed() { return None; }
+
+let due = now.after(self.lost_votes_end(peer)?.saturating_sub(peer.waited(now)));
+let marker = Marker { is_in_grace: true, ..peer.marker()?.clone() };
+Some((Marks { marker: Some(marker.encode()), ..found.clone() }, due))
+}
+
+/// Whether no other list of members can grant a lock.
+fn is_only_granter(&self) -> bool {
+let is_settled = self.newest.as_ref().is_some_and(|newest| newest.is_settled);
+self.rival.is_none() && (is_settled || self.previous_blocked_for(Duration::ZERO).is_some())
+}
+
+/// Returns how long after the primary's loss no round counts a vote that it has lost. `None` if there is no bound.
+fn lost_votes_end(&self, peer: &KnownPrimary) -> Option<Duration> {
+let total = self.newest()?.names().len();
+let knows = |it: &KnownPrimary| it.standing.loss().is_none() && self.knows_all_losses(it);
+let knowing = self.members().filter(|it| knows(it)).count();
+
+// A member that knows of the losses can form no quorum with a replaced server.
+if knowing == total { return Some(self.bounds().grace_delay()); }
+
+// One that is away can, so a replaced server must have stopped voting.
+let may_go_on_voting = self.members().any(|it| it.server.has_unfenced_predecessor && it.standing.is_recovering());
+if may_go_on_voting || knowing <= total / 2 || !knows(peer) { return None; }
+Some(self.bounds().grace_delay() + self.rules.confirmation)
+}
 }
 
 impl KnownPrimary {
@@ -113,10 +127,5 @@ impl KnownPrimary {
     }
 
     /// Records that a write of its marker begins, which renews that of a grace period.
-    pub(super) fn begin_write(&mut self, now: Moment) {
-        self.is_busy = true;
-        if let Standing::Grace(_, renewed_at) = &mut self.standing {
-            *renewed_at = Some(now);
-        }
-    }
+pub(super) fn begin_write(&mut self, now: Moment) { self.is_busy = true; self.apply(Event::MarkerWritten(now)); }
 }

@@ -7,7 +7,7 @@
 use core::time::Duration;
 
 use super::peer::KnownPrimary;
-use super::{MarkerState, Membership};
+use super::Membership;
 use crate::limits::{RECHECK_DELAY, REFILL_LEGACY_WAIT};
 use crate::lock::Moment;
 
@@ -82,6 +82,6 @@ impl Membership {
 impl KnownPrimary {
     /// Proxies of 0.1 count the votes of such a primary.
     pub(super) fn is_unrecorded_voter(&self) -> bool {
-        self.record().is_some_and(|kept| kept.parsed.is_none()) && self.is_marked(MarkerState::Sound)
+        self.record().is_some_and(|kept| kept.parsed.is_none()) && self.standing.is_voter()
     }
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::standing::Standing;
-use super::{Generation, Marker, Members, Membership, Name, QuarantineReason, sources_needed};
+use super::{Generation, Marker, Members, Membership, QuarantineReason, sources_needed};
 use crate::lock::{Moment, NodeId, SafetyBounds};
 
 /// What the target of a [`RefillOrder`] needs.
@@ -48,7 +48,9 @@ impl Membership {
     ///
     /// There is none while a step of any primary's clock is unexplained, since the faulty clock may be the proxy's own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
-        let peer = Some(&self.peers[node.index()]).filter(|peer| !peer.is_exposed())?;
+        let peer = &self.peers[node.index()];
+if peer.is_exposed() { return None; }
+
         match peer.standing {
             Standing::Intact(_) if self.needs_disk(peer, now) => self.order(node, RefillKind::Resume, now),
             Standing::Intact(_) => self.order(node, RefillKind::Prepare, now),
@@ -76,7 +78,7 @@ impl Membership {
             let reason = self.reason_of(&self.peers[node.index()]);
             let reason = if reason.taints_marker() { QuarantineReason::FailedOver } else { reason };
             self.peers[node.index()].record_loss(reason);
-            self.update_standings();
+            self.has_changed = true;
         }
     }
 
@@ -86,10 +88,12 @@ impl Membership {
         if !waits || self.peers.iter().any(|peer| peer.distrusts_clock(now)) {
             return None;
         }
-        let (members, sources) = (newest.members.clone(), self.sources(node, kind == RefillKind::Resume, now));
+        
+let (members, sources) = (newest.members.clone(), self.sources(node, kind == RefillKind::Resume, now));
         let needed =
             if kind == RefillKind::Resume { members.names().len() / 2 + 1 } else { self.needed_for_copy(newest, now) };
-        let (marker, since) = (peer.marker()?.clone(), peer.record()?.since);
+        
+let (marker, since) = (peer.marker()?.clone(), peer.record()?.since);
         Some(RefillOrder { kind, marker, since, members, quarantine: self.quarantine(), sources, needed })
     }
 
@@ -101,13 +105,17 @@ impl Membership {
         sources_needed(&newest.members).max(for_previous)
     }
 
-    fn sources(&self, target: NodeId, includes_intact: bool, now: Moment) -> Vec<(NodeId, Marker)> {
-        let source = |name: &Name| {
-            let node = self.node_of(name).filter(|node| self.has_stored(*node, &self.peers[target.index()]))?;
-            let peer = Some(&self.peers[node.index()]).filter(|peer| peer.is_reachable_and_read())?;
-            let is_intact = includes_intact && matches!(self.member_standing(peer, now), Standing::Intact(_));
-            (is_intact || self.is_sound_source(peer, now)).then_some((node, peer.marker()?.clone()))
-        };
-        self.newest().into_iter().flat_map(Members::names).filter_map(source).collect()
-    }
+fn sources(&self, target: NodeId, includes_intact: bool, now: Moment) -> Vec<(NodeId, Marker)> {
+let members = self.newest().into_iter().flat_map(Members::names).filter_map(|name| self.node_of(name));
+let sources = members.filter(|node| self.is_source(*node, target, includes_intact, now));
+sources.filter_map(|node| Some((node, self.peers[node.index()].marker()?.clone()))).collect()
+}
+
+/// A source has all its records, and has stored the target's incarnation, so that its later votes void the lost ones.
+fn is_source(&self, node: NodeId, target: NodeId, includes_intact: bool, now: Moment) -> bool {
+let peer = &self.peers[node.index()];
+let has_records = match self.member_standing(peer, now) { Standing::Sound(_) => true, Standing::Intact(_) => includes_intact, _ => false };
+
+has_records && peer.is_reachable_and_read() && self.has_stored(node, &self.peers[target.index()])
+}
 }

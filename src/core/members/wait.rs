@@ -14,7 +14,8 @@ use core::time::Duration;
 
 use super::incarnations::Checkpoint;
 use super::peer::KnownPrimary;
-use super::{BEGIN_NOW, Epoch, FreshStart, MarkerState, Marks, Membership, NoFreshStart, NoVoteReason};
+use super::standing::Event;
+use super::{BEGIN_NOW, Epoch, FreshStart, Marks, Membership, NoFreshStart, NoVoteReason};
 use crate::limits::{CHECKPOINT_INTERVAL, WAIVER_TIMEOUT};
 use crate::lock::Moment;
 
@@ -90,7 +91,8 @@ impl Membership {
         {
             return None;
         }
-        let quorum = self.quorum();
+        
+let quorum = self.quorum();
         let (mut lefts, mut is_new) = (Vec::new(), true);
         for node in quorum.nodes().filter(|node| self.peers[node.index()].is_reachable_and_read()) {
             match self.votes(node, now) {
@@ -103,7 +105,8 @@ impl Membership {
                 Err(_) => {}
             }
         }
-        lefts.sort_unstable();
+        
+lefts.sort_unstable();
         let cause = match (is_new, self.rules.at_once) {
             _ if self.has_seen_sound && self.marked_for_grace().next().is_some() => WaitCause::Grace(None),
             (false, _) => WaitCause::DataLoss,
@@ -115,7 +118,7 @@ impl Membership {
 
     /// Whether the primary's quarantine began while the set appeared new. It only decides how the wait is reported.
     pub(super) fn is_in_first_wait(&self, peer: &KnownPrimary) -> bool {
-        let began = peer.epoch.map(|(_, since)| since).filter(|_| peer.is_marked(MarkerState::Forgot));
+        let began = peer.epoch.map(|(_, since)| since).filter(|_| peer.standing.is_recovering());
         !self.has_seen_sound || began.zip(self.first_sound_at).is_some_and(|(began, first_sound)| began < first_sound)
     }
 
@@ -131,7 +134,8 @@ impl Membership {
         if connected.filter(|node| self.votes(*node, now).is_ok()).count() >= quorum.needed() {
             return Err(NoFreshStart::Needless);
         }
-        let start = match self.fresh_start(now) {
+        
+let start = match self.fresh_start(now) {
             Err(NoFreshStart::Needless) if self.lacks_a_founding_member() => Some(self.restart_plan()?),
             Err(NoFreshStart::Needless) => None,
             start => Some(start?),
@@ -151,30 +155,36 @@ impl Membership {
         }
     }
 
-    /// Binds each primary's pending waiver to the data loss that its marker records, so that the waiver covers no later
-    /// loss. That must wait until the primary is marked and the loss is announced, which keeps a replaced server from
-    /// voting. A waiver lapses if a lock may have been granted with the primary's vote in the meantime.
-    pub(super) fn apply_waivers(&mut self, now: Moment) {
-        for index in 0..self.peers.len() {
-            let peer = &self.peers[index];
-            let Some(waived_at) = peer.waived_at else { continue };
-            let is_member = self.newest.is_none() || self.holds_newest(peer);
-            let has_lapsed = now.since(waived_at) > WAIVER_TIMEOUT
-                || (is_member && peer.is_marked(MarkerState::Sound))
-                || peer.vector.announcement.is_some_and(|announcement| announcement.exposed_until > Some(waived_at));
-            let mut holders = self.members().filter(|other| other.is_reachable_and_read() && self.holds_newest(other));
-            let is_announced = holders.all(|other| self.has_current_incarnations(other));
-            drop(holders);
-            let is_due = is_member && is_announced && self.has_begun() && self.rival.is_none();
-            let peer = &mut self.peers[index];
-            if has_lapsed {
-                peer.waived_at = None;
-            } else if let Some(quarantine) = peer.quarantine_mut().filter(|_| is_due) {
-                quarantine.is_waived = true;
-                peer.waived_at = None;
-            }
-        }
-    }
+/// Binds each primary's pending waiver to the data loss that its marker records, so that it covers no later loss.
+pub(super) fn apply_waivers(&mut self, now: Moment) {
+for index in 0..self.peers.len() {
+let peer = &self.peers[index];
+let Some(waived_at) = peer.waived_at else { continue };
+
+if self.has_waiver_lapsed(peer, waived_at, now) {
+self.peers[index].waived_at = None;
+} else if self.may_waive(peer) {
+self.peers[index].waived_at = None;
+self.peers[index].apply(Event::Waived);
+}
+}
+}
+
+/// Whether a lock may have been granted with the primary's vote since the operator's statement.
+fn has_waiver_lapsed(&self, peer: &KnownPrimary, waived_at: Moment, now: Moment) -> bool {
+let votes = peer.standing.is_voter() && (self.newest.is_none() || self.holds_newest(peer));
+let predecessor_voted = peer.vector.announcement.is_some_and(|it| it.exposed_until > Some(waived_at));
+votes || predecessor_voted || now.since(waived_at) > WAIVER_TIMEOUT
+}
+
+/// The loss must be marked and announced first, which keeps a replaced server from voting.
+fn may_waive(&self, peer: &KnownPrimary) -> bool {
+let is_member = self.rival.is_none() && (self.newest.is_none() || self.holds_newest(peer));
+let mut holders = self.members().filter(|other| other.is_reachable_and_read() && self.holds_newest(other));
+let is_announced = holders.all(|other| self.has_current_incarnations(other));
+
+peer.standing.quarantine().is_some() && is_member && is_announced && self.has_begun()
+}
 
     /// Returns the write of the primary's next checkpoint, and when it is due.
     ///
@@ -186,7 +196,8 @@ impl Membership {
         if self.members().filter(|other| is_waiting(other)).count() < members.names().len() {
             return None;
         }
-        let checkpoint = Checkpoint { epoch: peer.epoch?.0, waited: peer.waited(now) };
+        
+let checkpoint = Checkpoint { epoch: peer.epoch?.0, waited: peer.waited(now) };
         let stored = peer.own_checkpoint().map_or(Duration::ZERO, |(stored, _)| stored.waited);
         let due = now.after((stored + CHECKPOINT_INTERVAL).saturating_sub(checkpoint.waited));
         let incarnations = Some(checkpoint.append_to(&peer.vector.entries.encode(members)));
@@ -197,12 +208,15 @@ impl Membership {
 impl KnownPrimary {
     /// Returns how much of the primary's quarantine has passed; zero unless its marker records a data loss.
     pub(super) fn waited(&self, now: Moment) -> Duration {
-        let Some((_, since)) = self.epoch.filter(|_| self.is_marked(MarkerState::Forgot)) else {
+        let Some((_, since)) = self.epoch.filter(|_| self.standing.is_recovering()) else {
             return Duration::ZERO;
         };
-        let inherited = self.own_checkpoint().map(|(stored, read_at)| stored.waited + now.since(read_at));
+        
+let inherited = self.own_checkpoint().map(|(stored, read_at)| stored.waited + now.since(read_at));
         let waited = now.since(since).max(inherited.unwrap_or_default());
-        let exposed_until = self.vector.announcement.and_then(|announcement| announcement.exposed_until);
+        
+// The quarantine begins only when a replaced server has stopped voting.
+let exposed_until = self.vector.announcement.and_then(|announcement| announcement.exposed_until);
         exposed_until.map_or(waited, |until| waited.min(now.since(until)))
     }
 
