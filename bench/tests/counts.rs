@@ -102,7 +102,14 @@ impl Fixture {
         let nodes = (0..PRIMARIES).map(|_| Arc::new(AlwaysGrants) as Arc<dyn LockNode>).collect();
         let counters = Arc::new(Counters::default());
         let clock = Clock::runtime();
-        let coordinator = Coordinator::new(nodes, rules, clock, Arc::new(FixedEntropy), Arc::clone(&counters));
+        let coordinator = Coordinator::new(
+            Arc::new(redlock_proxy::set::FixedSet),
+            nodes,
+            rules,
+            clock,
+            Arc::new(FixedEntropy),
+            Arc::clone(&counters),
+        );
         Self { coordinator, counters, caller: Arc::new(ClientPresence::default()) }
     }
 

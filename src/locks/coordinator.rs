@@ -63,10 +63,12 @@ use crate::lock::queue::Summary;
 pub use crate::lock::queue::{HeldBy, QueueLimits, SeenHolder};
 use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, Resource, SafetyBounds, Token, Ttl};
 use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket};
+use crate::set::LockSet;
 use crate::settings::{LockLimits, SessionConfig};
 
 /// Runs lock operations (acquire, extend, release, inspect) against one set of primaries.
 pub struct Coordinator {
+    set: Arc<dyn LockSet>,
     nodes: Box<[Arc<dyn LockNode>]>,
     rules: Rules,
     /// The largest `max_ttl_ms` that has been configured since the proxy started.
@@ -110,6 +112,7 @@ pub struct Coordinator {
 impl Coordinator {
     /// Creates a coordinator. `nodes` must be in configuration order, and their number must match `rules.quorum`.
     pub fn new(
+        set: Arc<dyn LockSet>,
         nodes: Vec<Arc<dyn LockNode>>,
         rules: Rules,
         clock: Clock,
@@ -125,6 +128,7 @@ impl Coordinator {
         let (session_limits, permit_scans) =
             (SessionLimits::new(&rules.sessions), tokio::sync::Mutex::new(Instant::now()));
         Arc::new_cyclic(|coordinator| Self {
+            set,
             nodes: nodes.into(),
             rules,
             max_ttl_ms: rules.max_ttl.as_millis().into(),
@@ -221,7 +225,7 @@ impl Coordinator {
     /// Returns the current quorum. An operation that has been sent to the primaries keeps the quorum that it started
     /// with.
     fn quorum(&self) -> Quorum {
-        self.nodes.first().and_then(|node| node.quorum()).unwrap_or(self.rules.quorum)
+        self.set.quorum().unwrap_or(self.rules.quorum)
     }
 
     /// Returns the primaries to which an operation with this quorum is sent: the members of the set that this proxy has

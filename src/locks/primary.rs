@@ -29,17 +29,17 @@ pub use self::discovery::locator::SlotOwner;
 pub use self::link::connection::{Connection, Leftovers};
 pub use self::link::handshake::StaleConnections;
 pub use self::link::{Link, Peer};
+use self::members::Grace;
 pub use self::members::{
     ClockReading, Epoch, EvictionPolicy, Marker, MarkerState, NoVoteReason, Observation, QuarantineReason, RefillOrder,
 };
-use self::members::{Grace, SetWait};
 pub use self::operation::{Notice, NoticeKind, Operation};
 pub use self::shared_members::MaxTtl;
 pub use self::status::{LastError, PrimaryState, VOTES};
 pub use self::vote::{Ballot, Ticket, Vote};
 pub(crate) use self::vote::{Count, FollowUp, NO_REASONS, NoVoteReasons, SingleRound, Voters, Watched};
 use crate::limits::MULTITHREADED_SERVER_LINKS;
-use crate::lock::{Moment, NodeId, Quorum, Ttl};
+use crate::lock::{Moment, NodeId};
 
 /// One independent server of the set, as the coordinator sees it.
 ///
@@ -71,21 +71,6 @@ pub trait LockNode: Send + Sync + 'static {
     /// The primary's grace period, if it votes for reclaims.
     fn grace(&self) -> Option<Grace>;
 
-    /// Whether any primary of the set may be in its grace period.
-    fn has_grace(&self) -> bool;
-
-    /// How long grants are held back, because the set's clocks have stepped forward.
-    fn grant_delay(&self) -> Option<Duration>;
-
-    /// Whether this proxy reclaims locks.
-    fn reclaims(&self) -> bool;
-
-    /// Reports that a renewal needs the set's quarantined primaries.
-    fn want_grace(&self);
-
-    /// The wait of the whole set, if it is new or has lost its data.
-    fn wait(&self) -> Option<SetWait>;
-
     /// The size of the congestion window; `None` while the primary does not vote.
     fn window(&self) -> Option<usize>;
 
@@ -107,18 +92,8 @@ pub trait LockNode: Send + Sync + 'static {
     /// The primary's estimated wall clock at `now`; `None` if its clock has never been read.
     fn wall_clock(&self, now: Moment) -> Option<WallClock>;
 
-    /// The current quorum of the set that this primary belongs to; `None` if membership is not tracked, so that the
-    /// quorum never changes.
-    fn quorum(&self) -> Option<Quorum>;
-
-    /// The longest ttl that the set allows now; `None` if membership is not tracked.
-    fn max_ttl(&self) -> Option<Ttl>;
-
     /// The most recent error on the connection to this primary, if any.
     fn last_error(&self) -> Option<String>;
-
-    /// The names of the set's members that are missing from this proxy's configuration.
-    fn not_configured(&self) -> Vec<String>;
 }
 
 /// Receives the notices that proxies publish. Implemented by the coordinator.

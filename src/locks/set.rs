@@ -8,6 +8,7 @@ mod key_scan;
 mod listener;
 pub mod refill;
 mod sealing;
+mod view;
 mod waits;
 
 use std::sync::Arc;
@@ -29,6 +30,8 @@ use self::refill::veto::publish_off;
 use self::refill::{RefillStatus, Refiller};
 pub use self::sealing::DiskTrust;
 use self::sealing::Sealer;
+use self::view::TrackedSet;
+pub use self::view::{FixedSet, LockSet};
 use self::waits::Reclaimed;
 use crate::clock::Clock;
 use crate::counters::Counters;
@@ -43,7 +46,7 @@ use crate::primary::link::handshake::ServerRuns;
 use crate::primary::link::inbox::Inbox;
 use crate::primary::link::pipeline::Queued;
 use crate::primary::link::shard::shard_of;
-use crate::primary::members::{Grace, Membership, SetWait, WaitCause};
+use crate::primary::members::{Grace, Membership};
 use crate::primary::own_keys::OwnKeys;
 use crate::primary::shared_members::SharedMembers;
 use crate::primary::status::Status;
@@ -60,6 +63,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub struct Primaries {
     all: Vec<Arc<Primary>>,
+    set: Arc<dyn LockSet>,
+    reclaimed: Arc<Reclaimed>,
     /// The connection settings of each primary.
     servers: Arc<[Settings]>,
     max_ttl_limit: MaxTtl,
@@ -79,7 +84,6 @@ pub struct Primary {
     inboxes: Vec<Arc<Inbox>>,
     /// For each link, whether its first connection attempt has ended.
     tried: Vec<watch::Receiver<bool>>,
-    reclaimed: Arc<Reclaimed>,
     refiller: Option<Refiller>,
     sealer: Option<Arc<Sealer>>,
 }
@@ -184,7 +188,6 @@ impl Primaries {
         let inboxes: Vec<Vec<_>> = servers.iter().map(|_| (0..config.max_links()).map(inbox).collect()).collect();
         let first_inboxes: Vec<_> = inboxes.iter().map(|inboxes| Arc::clone(&inboxes[0])).collect();
         let refiller_of = |node| Some(refiller(config, node, members.clone()?, clock, &servers, &first_inboxes));
-        let reclaimed = Arc::default();
         let rehearsals = Rehearsals::new(config.quorum.nodes().next().and_then(refiller_of));
         for (settings, inboxes) in servers.iter().cloned().zip(inboxes) {
             let link = |inbox: &Arc<Inbox>| {
@@ -196,18 +199,29 @@ impl Primaries {
             links.push(own_links);
             let refiller = refiller_of(settings.node);
             let sealer = Sealer::new(&settings, clock, config.trust_disk).map(Arc::new);
-            all.push(Arc::new(Primary {
-                settings,
-                inboxes,
-                tried,
-                reclaimed: Arc::clone(&reclaimed),
-                refiller,
-                sealer,
-            }));
+            all.push(Arc::new(Primary { settings, inboxes, tried, refiller, sealer }));
         }
+
+        let reclaimed = Arc::default();
+        let set: Arc<dyn LockSet> = match members {
+            Some(members) => Arc::new(TrackedSet { members, reclaimed: Arc::clone(&reclaimed), clock }),
+            None => Arc::new(FixedSet),
+        };
         let &PrimariesConfig { node_timeout, quorum: configured_quorum, .. } = config;
         let (refusal, tasks) = Default::default();
-        (Self { all, servers, max_ttl_limit, node_timeout, refusal, configured_quorum, rehearsals, tasks }, links)
+        let primaries = Self {
+            all,
+            set,
+            reclaimed,
+            servers,
+            max_ttl_limit,
+            node_timeout,
+            refusal,
+            configured_quorum,
+            rehearsals,
+            tasks,
+        };
+        (primaries, links)
     }
 
     /// Returns a handle for submitting lock operations to each primary, in configuration order.
@@ -215,12 +229,15 @@ impl Primaries {
         self.all.iter().map(|primary| Arc::clone(primary) as Arc<dyn LockNode>).collect()
     }
 
+    pub fn set(&self) -> Arc<dyn LockSet> {
+        Arc::clone(&self.set)
+    }
+
     pub fn snapshot(&self) -> Vec<PrimarySnapshot> {
         let now = self.all.first().map(|primary| primary.now());
         let voting = |now| self.all.iter().filter_map(move |primary| primary.voting_clock(now));
         let median = now.and_then(|now| WallClock::lower_median(voting(now)));
-        let absent = self.all.first().map(|primary| primary.not_configured()).unwrap_or_default();
-        let absent = absent.into_iter().map(|address| PrimarySnapshot {
+        let absent = self.set.not_configured().into_iter().map(|address| PrimarySnapshot {
             address,
             state: PrimaryState::NotConfigured,
             since: now.unwrap_or_default(),
@@ -233,7 +250,7 @@ impl Primaries {
     /// Returns the quorum of the set's current members; `None` if membership is not tracked, in which case the
     /// configured quorum applies.
     pub fn quorum(&self) -> Option<Quorum> {
-        self.all.first()?.quorum()
+        self.set.quorum()
     }
 
     /// Returns a shared handle to the longest lock ttl that may currently be granted.
@@ -475,32 +492,6 @@ impl LockNode for Primary {
         members.read(|known| known.grace(self.settings.node, self.now()))
     }
 
-    fn has_grace(&self) -> bool {
-        self.settings.members.as_ref().is_some_and(|members| members.has_grace())
-    }
-
-    fn grant_delay(&self) -> Option<Duration> {
-        self.settings.members.as_ref()?.grant_delay()
-    }
-
-    fn reclaims(&self) -> bool {
-        self.settings.members.as_ref().is_some_and(|members| members.reclaims)
-    }
-
-    fn want_grace(&self) {
-        if let Some(members) = &self.settings.members {
-            members.change(Membership::want_grace);
-        }
-    }
-
-    fn wait(&self) -> Option<SetWait> {
-        let mut wait = self.settings.members.as_ref()?.read(|known| known.wait(self.now()))?;
-        if let WaitCause::Grace(reclaimed) = &mut wait.cause {
-            *reclaimed = self.reclaimed.get();
-        }
-        Some(wait)
-    }
-
     /// Returns how many more operations fit into the congestion windows of all connections to this primary, or `None`
     /// while it does not vote. The free slots are summed, because an operation waits at a full connection only for as
     /// long as the others have capacity.
@@ -543,21 +534,8 @@ impl LockNode for Primary {
         self.inboxes.iter().for_each(|inbox| inbox.notify_on_capacity(Arc::clone(&on_room)));
     }
 
-    fn quorum(&self) -> Option<Quorum> {
-        self.settings.members.as_deref().map(SharedMembers::quorum)
-    }
-
-    fn max_ttl(&self) -> Option<Ttl> {
-        self.settings.members.as_ref().map(|members| members.max_ttl_limit.ttl())
-    }
-
     fn last_error(&self) -> Option<String> {
         Some(self.representative().last_error()?.to_string())
-    }
-
-    fn not_configured(&self) -> Vec<String> {
-        let absent = self.settings.members.iter().flat_map(|members| members.read(Membership::not_configured));
-        absent.map(|name| name.to_string()).collect()
     }
 
     fn wall_clock(&self, now: Moment) -> Option<WallClock> {

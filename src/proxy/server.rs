@@ -259,7 +259,14 @@ fn tcp_port(address: &Address) -> Option<u16> {
 
 fn coordinator(config: &Config, primaries: &Primaries, clock: Clock, counters: &Arc<Counters>) -> Arc<Coordinator> {
     let rules = rules(config, SystemEntropy.jitter());
-    let coordinator = Coordinator::new(primaries.nodes(), rules, clock, Arc::new(SystemEntropy), Arc::clone(counters));
+    let coordinator = Coordinator::new(
+        primaries.set(),
+        primaries.nodes(),
+        rules,
+        clock,
+        Arc::new(SystemEntropy),
+        Arc::clone(counters),
+    );
     coordinator.collect_stats(&config.lock_patterns);
     coordinator.log_history(&config.log.history);
     coordinator

@@ -9,7 +9,7 @@ mod wire;
 
 use support::Random;
 
-pub(crate) use self::node::wrap;
+pub(crate) use self::node::{wrap, wrap_set};
 pub(crate) use self::schedules::COUNTER_AHEAD;
 pub(crate) use self::wire::Memory;
 use crate::world::with;

@@ -279,7 +279,7 @@ impl Coordinator {
             let (key, work) = poll_fn(|context| attempt.poll_work(context.waker())).await;
             match work {
                 Work::Done(AcquireVerdict::Granted) => {
-                    let Some(delay) = self.nodes[0].grant_delay() else { return (key, AcquireVerdict::Granted) };
+                    let Some(delay) = self.set.grant_delay() else { return (key, AcquireVerdict::Granted) };
                     return (key, Box::pin(self.hold_back(key.round.window, delay)).await);
                 }
                 Work::Done(verdict) => return (key, verdict),
@@ -373,7 +373,7 @@ impl Coordinator {
     /// Returns the set's `max_ttl_ms` if the request exceeds it. A request may have been parsed before any marker was
     /// read, and its lock would outlast a quarantine.
     fn exceeded_max_ttl(&self, request: &AcquireRequest) -> Option<Ttl> {
-        let max_ttl = self.nodes.first()?.max_ttl().filter(|max_ttl| request.ttl > *max_ttl)?;
+        let max_ttl = self.set.max_ttl().filter(|max_ttl| request.ttl > *max_ttl)?;
         let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.takes_over());
         (!is_adopted || request.ttl > self.rules.longest_adopted_record(max_ttl)).then_some(max_ttl)
     }

@@ -493,7 +493,7 @@ impl<'a> Execution<'a> {
     async fn hold_back(&mut self, state: &GrantState) -> Result<bool, Unserved> {
         let (coordinator, record) = (self.coordinator, state.latest());
         let is_new = record.accepted() == 0 && self.held_back.as_ref().is_none_or(|it| it.grant() != record.grant());
-        let Some(delay) = coordinator.nodes[0].grant_delay().filter(|_| is_new) else { return Ok(false) };
+        let Some(delay) = coordinator.set.grant_delay().filter(|_| is_new) else { return Ok(false) };
         match self.evaluate_grant(state).ok().flatten().map(|evaluated| evaluated.change) {
             // It lets no client rely on the lock.
             Some(KeyChange::Release) => return Ok(false),

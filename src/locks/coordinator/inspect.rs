@@ -109,7 +109,7 @@ impl Coordinator {
 
     /// Returns whose replies operators are shown: in a grace period, no quorum would answer otherwise.
     fn shown_voters(&self) -> Voters {
-        if self.has_grace() && self.nodes[0].wait().is_some() { Voters::SoundOrInGrace } else { Voters::Sound }
+        if self.set.has_grace() && self.set.wait().is_some() { Voters::SoundOrInGrace } else { Voters::Sound }
     }
 
     /// Like [`holders_of`](Self::holders_of), but the result may be [incomplete](Inspection::is_incomplete).

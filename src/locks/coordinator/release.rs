@@ -260,7 +260,7 @@ impl Coordinator {
         // Retry until every record requested so far must have expired.
         let until = now.after(self.longest());
         let notice = self.release_notice(resource);
-        let has_grace = self.has_grace();
+        let has_grace = self.set.has_grace();
         for (id, node) in self.nodes(quorum) {
             let mut ticket = Some(round.ticket(id));
             if has_grace && let Some(grace) = self.grace_of(id, token) {

@@ -36,7 +36,7 @@ impl Reclaimed {
 impl Primaries {
     /// Returns why and for how long the whole set grants no lock, if that will end by itself.
     pub fn wait(&self) -> Option<SetWait> {
-        self.all.first()?.wait()
+        self.set.wait()
     }
 
     /// Logs each wait, and keeps the count of reclaimed locks current.
@@ -65,7 +65,7 @@ impl Primaries {
 
     pub(crate) async fn count_reclaimed(&self) {
         let Ok(shared) = self.shared() else { return };
-        let Reclaimed { highest, is_complete } = &*self.all[0].reclaimed;
+        let Reclaimed { highest, is_complete } = &*self.reclaimed;
         let nodes: Vec<_> = shared.read(|known| known.marked_for_grace().collect());
         if nodes.is_empty() {
             highest.store(0, Ordering::Relaxed);

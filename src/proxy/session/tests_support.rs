@@ -294,8 +294,14 @@ impl Proxy {
             sender: 0,
         };
         let counters = Arc::new(Counters::default());
-        let coordinator =
-            Coordinator::new(nodes.collect(), rules, Clock::runtime(), Arc::new(SystemEntropy), Arc::clone(&counters));
+        let coordinator = Coordinator::new(
+            Arc::new(redlock_locks::set::FixedSet),
+            nodes.collect(),
+            rules,
+            Clock::runtime(),
+            Arc::new(SystemEntropy),
+            Arc::clone(&counters),
+        );
         let renewals = tokio::spawn(Arc::clone(&coordinator).run_renewals());
         let server_info = ServerInfo {
             started: Moment::from_micros(0),

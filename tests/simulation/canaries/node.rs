@@ -11,13 +11,14 @@ use redlock_locks::lock::{
 use redlock_locks::primary::members::{Grace, SetWait};
 use redlock_locks::primary::operation::{CounterRaise, Repair};
 use redlock_locks::primary::{Ballot, LockNode, NoVoteReason, Operation, Ticket, Vote, WallClock};
+use redlock_locks::set::LockSet;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Canary;
 
 struct Faulty {
-    node: Arc<dyn LockNode>,
+    inner: Arc<dyn LockNode>,
     id: NodeId,
     canary: Canary,
     /// Shared by the nodes of one proxy.
@@ -38,16 +39,37 @@ struct Notes {
 /// Returns `nodes` as they are if there is no canary.
 pub(crate) fn wrap(canary: Option<Canary>, nodes: Vec<Arc<dyn LockNode>>) -> Vec<Arc<dyn LockNode>> {
     let (Some(canary), shared) = (canary, Arc::default()) else { return nodes };
-    let faulty = |(node, id)| Arc::new(Faulty { node, id, canary, notes: Arc::clone(&shared) }) as _;
+    let faulty = |(inner, id)| Arc::new(Faulty { inner, id, canary, notes: Arc::clone(&shared) }) as _;
     nodes.into_iter().zip((0..).map_while(NodeId::new)).map(faulty).collect()
+}
+
+pub(crate) fn wrap_set(canary: Option<Canary>, inner: Arc<dyn LockSet>) -> Arc<dyn LockSet> {
+    if canary == Some(Canary::GrantNotHeldBack) { Arc::new(WithoutGrantDelay { inner }) } else { inner }
+}
+
+#[derive(Debug)]
+struct WithoutGrantDelay {
+    inner: Arc<dyn LockSet>,
 }
 
 macro_rules! unchanged {
     ($(fn $method:ident($($argument:ident: $type:ty),*) $(-> $output:ty)?;)*) => {
         $(fn $method(&self, $($argument: $type),*) $(-> $output)? {
-            self.node.$method($($argument),*)
+            self.inner.$method($($argument),*)
         })*
     };
+}
+
+impl LockSet for WithoutGrantDelay {
+    unchanged! {
+        fn has_grace() -> bool;
+        fn reclaims() -> bool;
+        fn want_grace();
+        fn wait() -> Option<SetWait>;
+        fn quorum() -> Option<Quorum>;
+        fn max_ttl() -> Option<Ttl>;
+        fn not_configured() -> Vec<String>;
+    }
 }
 
 impl LockNode for Faulty {
@@ -58,18 +80,11 @@ impl LockNode for Faulty {
         fn round_trip() -> Option<Duration>;
         fn free_capacity() -> Option<usize>;
         fn grace() -> Option<Grace>;
-        fn has_grace() -> bool;
-        fn reclaims() -> bool;
-        fn want_grace();
-        fn wait() -> Option<SetWait>;
         fn widen_window(extra: usize);
         fn silent_for() -> Duration;
         fn notify_on_capacity(notify: Arc<Notify>);
         fn wall_clock(now: Moment) -> Option<WallClock>;
-        fn quorum() -> Option<Quorum>;
-        fn max_ttl() -> Option<Ttl>;
         fn last_error() -> Option<String>;
-        fn not_configured() -> Vec<String>;
     }
 
     fn submit(&self, operation: Operation, timeout: Duration) {
@@ -77,27 +92,23 @@ impl LockNode for Faulty {
         if !self.drops(&operation)
             && let Some(operation) = self.alter(operation)
         {
-            self.node.submit(operation, timeout.min(limit));
+            self.inner.submit(operation, timeout.min(limit));
         }
     }
 
-    fn grant_delay(&self) -> Option<Duration> {
-        self.node.grant_delay().filter(|_| self.canary != Canary::GrantNotHeldBack)
-    }
-
     fn takes_repairs(&self) -> bool {
-        self.canary != Canary::NoRepair && self.node.takes_repairs()
+        self.canary != Canary::NoRepair && self.inner.takes_repairs()
     }
 
     fn is_being_refilled(&self) -> bool {
-        self.canary != Canary::NoRepair && self.node.is_being_refilled()
+        self.canary != Canary::NoRepair && self.inner.is_being_refilled()
     }
 
     fn window(&self) -> Option<usize> {
         match self.canary {
             Canary::FixedWindow => Some(128),
             Canary::FirstComeFirstServed => Some(1 << 20),
-            _ => self.node.window(),
+            _ => self.inner.window(),
         }
     }
 }
@@ -120,7 +131,7 @@ impl Faulty {
             (Canary::Backoff, Operation::Extend(it)) => {
                 let (until, delay) =
                     notes.backoffs.entry((index, it.resource.clone())).or_insert((now, Duration::from_millis(500)));
-                if *until <= now && self.node.window().is_none() {
+                if *until <= now && self.inner.window().is_none() {
                     *delay *= 2;
                     *until = now + *delay;
                 }
@@ -147,11 +158,11 @@ impl Faulty {
                 });
                 acquire.into()
             }
-            (Canary::UnsentCountedAsAbsent, Operation::Extend(mut extend)) if self.node.window().is_none() => {
+            (Canary::UnsentCountedAsAbsent, Operation::Extend(mut extend)) if self.inner.window().is_none() => {
                 extend.ticket = tap(extend.ticket, node, |_, _| (ExtendVote::Lacking, None));
                 extend.into()
             }
-            (Canary::UnsentCountedAsAbsent, Operation::Release(mut release)) if self.node.window().is_none() => {
+            (Canary::UnsentCountedAsAbsent, Operation::Release(mut release)) if self.inner.window().is_none() => {
                 release.ticket = release.ticket.map(|ticket| tap(ticket, node, |_, _| (ReleaseVote::Lacking, None)));
                 release.into()
             }

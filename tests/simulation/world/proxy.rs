@@ -260,7 +260,14 @@ impl World {
                 canaries::wrap(self.setup.canary, primaries.nodes()),
                 rules(&config, Settings { attempts, ..settings }, entropy.jitter()),
             );
-            Coordinator::new(nodes, rules, clock, Arc::clone(&entropy), Arc::clone(&counters))
+            Coordinator::new(
+                canaries::wrap_set(self.setup.canary, primaries.set()),
+                nodes,
+                rules,
+                clock,
+                Arc::clone(&entropy),
+                Arc::clone(&counters),
+            )
         };
         let (coordinator, has_two) = (new_coordinator(), self.setup.canary == Some(Canary::NewcomersPassTheLine));
         let for_newcomers = if has_two { new_coordinator() } else { Arc::clone(&coordinator) };

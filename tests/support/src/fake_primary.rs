@@ -30,24 +30,6 @@ macro_rules! fake_primary {
             None
         }
 
-        fn has_grace(&self) -> bool {
-            false
-        }
-
-        fn grant_delay(&self) -> Option<std::time::Duration> {
-            None
-        }
-
-        fn reclaims(&self) -> bool {
-            false
-        }
-
-        fn want_grace(&self) {}
-
-        fn wait(&self) -> Option<$engine::primary::members::SetWait> {
-            None
-        }
-
         fn window(&self) -> Option<usize> {
             None
         }
@@ -62,20 +44,8 @@ macro_rules! fake_primary {
             false
         }
 
-        fn quorum(&self) -> Option<$engine::lock::Quorum> {
-            None
-        }
-
-        fn max_ttl(&self) -> Option<$engine::lock::Ttl> {
-            None
-        }
-
         fn last_error(&self) -> Option<String> {
             None
-        }
-
-        fn not_configured(&self) -> Vec<String> {
-            Vec::new()
         }
     };
 }

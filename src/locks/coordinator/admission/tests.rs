@@ -116,7 +116,14 @@ impl Fixture {
             sender: 0,
         };
         let all = nodes.iter().map(|node| Arc::clone(node) as Arc<dyn LockNode>).collect();
-        let coordinator = Coordinator::new(all, rules, Clock::runtime(), Arc::new(SystemEntropy), Arc::default());
+        let coordinator = Coordinator::new(
+            Arc::new(crate::set::FixedSet),
+            all,
+            rules,
+            Clock::runtime(),
+            Arc::new(SystemEntropy),
+            Arc::default(),
+        );
         for node in &nodes {
             node.set_capacity(Some(capacity));
         }

@@ -188,7 +188,7 @@ impl Execution<'_> {
     async fn note_stall(&mut self) {
         let has_stalled = self.coordinator.arrival_before_stall(self.client, self.patience.began).is_some();
         // If its clock stood still too, the proxy sees a clock step, or only that the first read does not count.
-        let has_stepped = self.coordinator.nodes[0].grant_delay().is_some();
+        let has_stepped = self.coordinator.set.grant_delay().is_some();
         let is_retry = std::mem::replace(&mut self.patience.has_read, true);
         if has_stalled || (has_stepped || is_retry) && self.client.has_left_by_now().await {
             self.patience.is_delayed |= self.client.has_left_by_now().await || !self.is_recent();

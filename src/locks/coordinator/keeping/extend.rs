@@ -328,7 +328,7 @@ impl Coordinator {
         };
         let submit = |pass| {
             // The command may have been parsed before the set's limit was known.
-            let ttl = self.nodes.first().and_then(|node| node.max_ttl()).map_or(ttl, |max_ttl| max_ttl.min(ttl));
+            let ttl = self.set.max_ttl().map_or(ttl, |max_ttl| max_ttl.min(ttl));
             let timeout = self.round_timeout(ttl, within.map(|within| within.deadline));
             self.submit_round((resource.clone(), token.clone()), ttl, timeout, valid_until, pass)
         };
@@ -452,7 +452,7 @@ impl Coordinator {
         if verdict != ExtendVerdict::NoQuorum || !round.with(Extending::permits_reclaim) {
             return None;
         }
-        self.nodes[0].want_grace();
+        self.set.want_grace();
         round.with(|extending| !extending.votes.reclaimable().is_empty()).then(|| next(Pass::Reclaiming))?
     }
 
@@ -497,7 +497,7 @@ impl Coordinator {
             clock: self.clock,
         };
         let extend = |ticket| operation::Extend { resource: resource.clone(), token: token.clone(), ttl, ticket };
-        if deadline.is_none() || !self.has_grace() || !self.reclaims(&token) {
+        if deadline.is_none() || !self.set.has_grace() || !self.reclaims(&token) {
             return self.submit_to_all(extending, timeout, extend);
         }
         let quorum = self.quorum();

@@ -637,7 +637,7 @@ impl Coordinator {
             let reason = DeleteReason::Requested;
             match self.deletable(held) {
                 // Only this kind of release bars a reclaim that is in flight.
-                targets if self.has_grace() && !targets.is_empty() => {
+                targets if self.set.has_grace() && !targets.is_empty() => {
                     self.submit_release(&resource, &token, reason);
                 }
                 targets => self.submit_releases(targets.iter(), (&resource, &token), reason, WakeWaiters::Yes),

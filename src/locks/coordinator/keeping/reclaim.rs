@@ -26,12 +26,8 @@ fn is_issued(token: &Token) -> bool {
 }
 
 impl Coordinator {
-    pub(crate) fn has_grace(&self) -> bool {
-        self.nodes.first().is_some_and(|node| node.has_grace())
-    }
-
     pub(crate) fn reclaims(&self, token: &Token) -> bool {
-        self.nodes.first().is_some_and(|node| node.reclaims()) && is_issued(token)
+        self.set.reclaims() && is_issued(token)
     }
 
     /// Returns the primary's grace period, if it applies to this lock.

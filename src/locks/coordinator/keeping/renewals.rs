@@ -102,7 +102,7 @@ impl Coordinator {
             }
             // After a majority's data loss, a gap between successes shows no latency. Further renewals would only queue
             // ahead of the second rounds of the reclaims, until all of those time out.
-            let delay = Some(load.delay(now)).filter(|it| !it.is_zero() && self.nodes[0].wait().is_none());
+            let delay = Some(load.delay(now)).filter(|it| !it.is_zero() && self.set.wait().is_none());
             let extra = self.renewals_during(delay.unwrap_or_default());
             let window = self.renewal_window();
             let limit = load.limit().unwrap_or(window) + extra;
@@ -190,7 +190,7 @@ impl Coordinator {
             step = poll();
         }
         let until = state.lease.until();
-        let rounds = if self.has_grace() { 2 } else { 1 };
+        let rounds = if self.set.has_grace() { 2 } else { 1 };
         match step {
             LeaseStep::Renew if load.is_hopeless(until.since(now) / rounds) => {
                 // The load may yet fall in time.

@@ -235,7 +235,7 @@ impl Coordinator {
             };
             reasons.extend(reason.map(|reason| (node.address().to_owned(), reason)));
         }
-        let absent = self.nodes.first().map(|node| node.not_configured()).unwrap_or_default();
+        let absent = self.set.not_configured();
         reasons.extend(absent.into_iter().map(|name| (name, "a member of the set that is not configured".to_owned())));
         reasons
     }
@@ -247,8 +247,8 @@ impl Coordinator {
 
     fn shortfall(&self, answered: NodeSet, shortfall: Shortfall, reasons: &[(String, String)]) -> NoQuorum {
         let mut reasons = reasons.to_vec();
-        if self.has_grace() {
-            reasons.extend(self.nodes[0].wait().map(|wait| ("the set is in a".to_owned(), wait.to_string())));
+        if self.set.has_grace() {
+            reasons.extend(self.set.wait().map(|wait| ("the set is in a".to_owned(), wait.to_string())));
         }
         NoQuorum::new(answered.len(), self.quorum(), shortfall, &reasons)
     }

@@ -1,0 +1,103 @@
+//! The set as the coordinator sees it.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::waits::Reclaimed;
+use crate::clock::Clock;
+use crate::lock::{Quorum, Ttl};
+use crate::primary::members::{Membership, Name, SetWait, WaitCause};
+use crate::primary::shared_members::SharedMembers;
+
+/// What concerns all primaries together. The default methods describe a [`FixedSet`].
+pub trait LockSet: Debug + Send + Sync + 'static {
+    /// The quorum of the current members; `None` if the configured one applies.
+    fn quorum(&self) -> Option<Quorum> {
+        None
+    }
+
+    /// The longest ttl that the members allow now; `None` if the configured one applies.
+    fn max_ttl(&self) -> Option<Ttl> {
+        None
+    }
+
+    /// The members that are missing from this proxy's configuration.
+    fn not_configured(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// How long grants are held back, because the clocks have stepped forward.
+    fn grant_delay(&self) -> Option<Duration> {
+        None
+    }
+
+    /// The set's wait, if it is new or has lost its data.
+    fn wait(&self) -> Option<SetWait> {
+        None
+    }
+
+    /// Whether this proxy reclaims locks.
+    fn reclaims(&self) -> bool {
+        false
+    }
+
+    /// Whether any member may be in its grace period.
+    fn has_grace(&self) -> bool {
+        false
+    }
+
+    /// Reports that a renewal needs the quarantined members.
+    fn want_grace(&self) {}
+}
+
+/// Primaries that are trusted never to lose data, and whose members never change.
+#[derive(Debug)]
+pub struct FixedSet;
+
+impl LockSet for FixedSet {}
+
+#[derive(Debug)]
+pub(super) struct TrackedSet {
+    pub(super) members: Arc<SharedMembers>,
+    pub(super) reclaimed: Arc<Reclaimed>,
+    pub(super) clock: Clock,
+}
+
+impl LockSet for TrackedSet {
+    fn quorum(&self) -> Option<Quorum> {
+        Some(self.members.quorum())
+    }
+
+    fn max_ttl(&self) -> Option<Ttl> {
+        Some(self.members.max_ttl_limit.ttl())
+    }
+
+    fn not_configured(&self) -> Vec<String> {
+        self.members.read(Membership::not_configured).iter().map(Name::to_string).collect()
+    }
+
+    fn grant_delay(&self) -> Option<Duration> {
+        self.members.grant_delay()
+    }
+
+    fn wait(&self) -> Option<SetWait> {
+        let mut wait = self.members.read(|known| known.wait(self.clock.now()))?;
+        if let WaitCause::Grace(reclaimed) = &mut wait.cause {
+            *reclaimed = self.reclaimed.get();
+        }
+        Some(wait)
+    }
+
+    fn reclaims(&self) -> bool {
+        self.members.reclaims
+    }
+
+    fn has_grace(&self) -> bool {
+        self.members.has_grace()
+    }
+
+    fn want_grace(&self) {
+        self.members.change(Membership::want_grace);
+    }
+}
