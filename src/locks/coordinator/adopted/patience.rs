@@ -163,9 +163,11 @@ impl Execution<'_> {
         let read = coordinator.submit_read(resource);
         let asked = read.with(|records| records.asked);
         let is_slow = || coordinator.clock.now().since(asked) > coordinator.prompt_time();
+
         // An earlier read has already waited for the silent members.
         let patience = if self.candidates.is_empty() { coordinator.rules.node_timeout } else { REPAIR_DELAY };
         let is_decided = timeout(patience, read.answer(|_| ())).await.is_ok();
+
         self.note_stall().await;
         if !self.patience.is_delayed {
             for value in read.with(|records| records.inspect.values()) {
@@ -175,8 +177,10 @@ impl Execution<'_> {
         if is_decided || read.with(Answers::answered).len() >= read.quorum.needed() {
             return read;
         }
+
         coordinator.await_verdict(&read, self.code.counts().then_some(self.count_deadline)).await;
         self.patience.is_delayed |= is_slow();
+
         // Between replies that are far apart, a repair may have restored one record and another may have expired.
         if is_slow() && read.with(|records| KeyState::of(&records.inspect, read.quorum)) == Some(KeyState::Free) {
             return coordinator.read_key(resource).await;
@@ -190,6 +194,7 @@ impl Execution<'_> {
         // If its clock stood still too, the proxy sees a clock step, or only that the first read does not count.
         let has_stepped = self.coordinator.set.grant_delay().is_some();
         let is_retry = std::mem::replace(&mut self.patience.has_read, true);
+
         if has_stalled || (has_stepped || is_retry) && self.client.has_left_by_now().await {
             self.patience.is_delayed |= self.client.has_left_by_now().await || !self.is_recent();
         }
@@ -239,11 +244,13 @@ impl Execution<'_> {
         if now.after(pause) >= self.horizon(outlook) || self.try_yield() {
             return false;
         }
+
         if self.doubt.is_none() {
             self.guard = None;
         }
         sleep(pause).await;
         self.note_delay();
+
         // One server would run a release although its client has given up.
         let releases = self.targets().any(|record| self.change_of(record.value()) == KeyChange::Release);
         self.releases |= releases;
@@ -252,22 +259,38 @@ impl Execution<'_> {
 
     /// Returns until when the command waits for a quorum.
     pub(super) fn horizon(&self, outlook: Outlook) -> Moment {
-        let began = self.patience.began;
-        let is_holders = self.doubt.is_some()
-            || self.targets().next().is_some()
-            || !self.code.is_read_only()
-                && self.code.name != "watch"
-                && !self.evaluate(None).is_ok_and(|on_free| on_free.change != KeyChange::Nothing);
-        let horizon = match outlook {
-            Outlook::Stall | Outlook::Outage if is_holders => {
-                let is_last_write = self.patience.early.iter().all(|it| it.grant() == self.patience.early[0].grant());
-                let ttl = self.patience.ttl.filter(|_| is_last_write && self.targets().next().is_some());
-                began.after(ttl.unwrap_or_else(|| self.coordinator.longest()))
-            }
-            Outlook::Stall => began.after(ADOPTED_STALL_TIME),
-            Outlook::Outage | Outlook::Lasting => began,
+        let wait = match outlook {
+            Outlook::Stall | Outlook::Outage if self.may_be_holders() => self.lock_lifetime(),
+            Outlook::Stall => ADOPTED_STALL_TIME,
+            Outlook::Outage | Outlook::Lasting => Duration::ZERO,
         };
+
+        let horizon = self.patience.began.after(wait);
         if self.code.counts() { horizon.min(self.count_deadline) } else { horizon }
+    }
+
+    /// Whether the command may come from the lock's holder: it would change a known record, or writes without taking the lock.
+    fn may_be_holders(&self) -> bool {
+        if self.doubt.is_some() || self.targets().next().is_some() {
+            return true;
+        }
+        if self.code.is_read_only() || self.code.name == "watch" {
+            return false;
+        }
+
+        let takes_free_lock = self.evaluate(None).is_ok_and(|on_free| on_free.change != KeyChange::Nothing);
+        !takes_free_lock
+    }
+
+    /// Returns for how long the lock that the command is meant for can be alive.
+    fn lock_lifetime(&self) -> Duration {
+        let Patience { early, ttl, .. } = &self.patience;
+        let is_last_write = early.iter().all(|it| it.grant() == early[0].grant());
+
+        match ttl {
+            Some(ttl) if is_last_write && self.targets().next().is_some() => *ttl,
+            _ => self.coordinator.longest(),
+        }
     }
 
     /// Whether the command may make `change` to the grant of `record`, which must not be a later one than it was meant for.
@@ -282,16 +305,17 @@ impl Execution<'_> {
             let is_unchanged = known.any(|early| early.version() == record.version());
             return *change == KeyChange::Release && (is_unchanged || self.is_older(record).await);
         }
-        if known.next().is_some() {
-            return true;
-        }
 
-        let checks_holder = !self.changes(&[record.value(), b"?"].concat());
+        known.next().is_some() || self.names_holder_of(record, change) || self.is_older(record).await
+    }
+
+    /// Whether the command compares the value, and that settles it: no earlier grant had that value, or the change cannot harm
+    /// a later one.
+    fn names_holder_of(&self, record: &AdoptedRecord, change: &KeyChange) -> bool {
+        let compares_value = !self.changes(&[record.value(), b"?"].concat());
         let is_only_match = self.targets().next().is_none() && !self.client.has_left();
-        if checks_holder && (is_only_match || matches!(change, KeyChange::Renew(_))) {
-            return true;
-        }
-        self.is_older(record).await
+
+        compares_value && (is_only_match || matches!(change, KeyChange::Renew(_)))
     }
 
     /// Whether `record` is known to be older than the command.

@@ -162,12 +162,18 @@ impl Repairable {
         let is_registered = repairs.with(|running| {
             let may_start =
                 running.get(&name).map_or(running.len() < REPAIRS, |other| is_rescuing && !other.is_rescuing);
-            may_start.then(|| running.insert(name.clone(), Registered { number, is_rescuing })).is_some()
+            if may_start {
+                running.insert(name.clone(), Registered { number, is_rescuing });
+            }
+            may_start
         });
-        let repair = is_registered.then(|| Repair { lock: self, name, number, occasion });
+        if !is_registered {
+            return;
+        }
+        let repair = Repair { lock: self, name, number, occasion };
 
         // Votes are also cast while the runtime is dropped.
-        if let Some((repair, runtime)) = repair.zip(tokio::runtime::Handle::try_current().ok()) {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(clock.host(repair.run()));
         }
     }
@@ -314,9 +320,7 @@ impl Repair {
         let found = read.with(RepairTally::clone);
         let is_held = found.held_for().is_some();
         let may_be_held = is_held || self.is_rescue() && found.may_be_held_for().is_some();
-        // A blocker or a quarantine may stand for a newer state than a minority's.
-        let fillable =
-            |found: RepairTally| if is_held { found.vacant() } else { found.vacant().intersection(found.lacking()) };
+        let fillable = |found: RepairTally| if is_held { found.vacant() } else { found.empty() };
         let nodes = fillable(found).without(written);
         if !may_be_held || nodes.is_empty() || !self.is_wanted() {
             return None;
@@ -331,10 +335,8 @@ impl Repair {
             (false, false) => self.verify_minority().await.filter(|_| !read.with(RepairTally::is_gone)),
         };
 
-        // The lock's own `SET` may have arrived meanwhile. A release could delete that record before the write.
-        if original.is_some() && coordinator.clock.now().since(claimed_at) >= self.bounds().remote_release() {
-            let found = self.lock.ask(claimed, RepairStep::Read, 0).await;
-            claimed = found.vacant().union(found.occupied());
+        if original.is_some() {
+            claimed = self.still_unwritten(claimed, claimed_at).await;
         }
 
         let copies = original.filter(|_| !claimed.is_empty()).map(|original| Copies { nodes: claimed, original });
@@ -344,6 +346,18 @@ impl Repair {
         };
         self.lock.submit(nodes.without(confirmed), token, RepairStep::Abandon, id);
         Some((copies?, confirmed))
+    }
+
+    /// Drops the members at which the lock's own `SET` has arrived during the wait. A release could delete that record before
+    /// the write.
+    async fn still_unwritten(&self, claimed: NodeSet, claimed_at: Moment) -> NodeSet {
+        let has_waited = self.lock.coordinator.clock.now().since(claimed_at) >= self.bounds().remote_release();
+        if !has_waited {
+            return claimed;
+        }
+
+        let found = self.lock.ask(claimed, RepairStep::Read, 0).await;
+        found.vacant().union(found.occupied())
     }
 
     /// Returns the original, unless a release may have deleted it on the primaries just `claimed`.
@@ -444,8 +458,8 @@ impl Repair {
         let found = read.answer(|found| found.clone()).await;
 
         for Copies { nodes, original } in copies {
-            let is_deleted = found.held_for().is_none() && !found.lacking().intersection(original.sources).is_empty();
-            if is_deleted && let Some(reason) = original.sighting.explain_absence(read.quorum, coordinator.clock.now())
+            if found.has_vanished_from(original.sources)
+                && let Some(reason) = original.sighting.explain_absence(read.quorum, coordinator.clock.now())
             {
                 coordinator.submit_releases(nodes.iter(), (resource, &original.record), reason, WakeWaiters::No);
             }
