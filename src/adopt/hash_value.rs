@@ -40,7 +40,8 @@ impl HashValue {
     /// Parses a stored value. Returns `None` if it is a string.
     pub(super) fn parse(value: &Bytes) -> Option<Self> {
         let mut parts = value.strip_prefix(PREFIX)?.splitn(2, |byte| *byte == b'\n');
-        let (mut numbers, field) = (str::from_utf8(parts.next()?).ok()?.split(','), parts.next()?);
+        let mut numbers = str::from_utf8(parts.next()?).ok()?.split(',');
+        let field = parts.next()?;
         let count = numbers.next()?.parse().ok()?;
         let latch = |text: &str| {
             let (digest, result) = text.split_once('=')?;

@@ -161,7 +161,8 @@ impl Adopt {
     /// Parses a command or script call on an adopted key. `longest_key` is the maximum key length in bytes, and `texts`
     /// resolves `EVALSHA` digests. The result is a copy, and does not keep the read buffer alive.
     pub fn read(&self, request: &[Bytes], longest_key: usize, texts: &ScriptTexts) -> Result<LockCode, CommandError> {
-        let (command, key) = (request.first().ok_or(CommandError::Syntax)?, self.key_in(request));
+        let command = request.first().ok_or(CommandError::Syntax)?;
+        let key = self.key_in(request);
         let words: Vec<Bytes> = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         let scripting = SCRIPTING.into_iter().find(|name| name.as_bytes().eq_ignore_ascii_case(command));
         let (name, instructions) = match scripting {
@@ -384,7 +385,8 @@ impl LockCode {
     pub fn may_be_resent(&self) -> bool {
         let mut key = OneKey::new(self.resource.as_bytes(), None, Some(0));
         let _ = self.run(&mut key);
-        let (is_unlatched, is_entry) = (key.uses_hash && !key.is_latched, key.is_held());
+        let is_unlatched = key.uses_hash && !key.is_latched;
+        let is_entry = key.is_held();
         !(is_unlatched && self.counts()) || (is_entry && self.name == "evalsha")
     }
 

@@ -211,7 +211,9 @@ pub(super) struct OneKey<'a> {
 
 impl<'a> OneKey<'a> {
     pub(super) fn new(name: &'a [u8], before: Option<&'a HeldKey>, now_ms: Option<u64>) -> Self {
-        let (held, consulted, deferred) = (before.cloned(), Consulted::Nothing, Vec::new());
+        let held = before.cloned();
+        let consulted = Consulted::Nothing;
+        let deferred = Vec::new();
         Self {
             name,
             now_ms,
@@ -416,7 +418,9 @@ impl<'a> OneKey<'a> {
             return Err(CommandError::AdoptedMark(shown(self.name)));
         }
         self.consult(Consulted::Value);
-        (self.is_written, self.is_expiry_set, self.awaits_expiry) = (true, true, false);
+        self.is_written = true;
+        self.is_expiry_set = true;
+        self.awaits_expiry = false;
         self.held = (left_ms != Some(0)).then(|| HeldKey { value: value.clone(), left_ms, by: HeldBy::Value });
         Ok(Reply::OK)
     }
@@ -443,7 +447,9 @@ impl<'a> OneKey<'a> {
     /// The options may come in any order.
     fn set(&mut self, value: &Bytes, options: &[Bytes]) -> Result<Reply, CommandError> {
         // Each holds the option and its argument, if it has one.
-        let (mut condition, mut expiry, mut get) = (None, None, None::<(Vec<u8>, Option<&Bytes>)>);
+        let mut condition = None;
+        let mut expiry = None;
+        let mut get = None::<(Vec<u8>, Option<&Bytes>)>;
         let mut options = options.iter();
         while let Some(option) = options.next().map(|option| option.to_ascii_lowercase()) {
             let (group, has_argument) = match option.as_slice() {
@@ -532,7 +538,8 @@ impl<'a> OneKey<'a> {
         Ok(match &mut self.held {
             Some(_) if is_wanted && millis == 0 => self.delete(),
             Some(held) if is_wanted && held.by == HeldBy::Value => {
-                (held.left_ms, self.is_expiry_set) = (Some(millis), true);
+                held.left_ms = Some(millis);
+                self.is_expiry_set = true;
                 true
             }
             _ => false,

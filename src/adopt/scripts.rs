@@ -32,10 +32,12 @@ const SEARCH_ONLY_SAMPLING: u64 = 61;
 /// A lookup table from a byte to its value as a hex digit, or `u8::MAX` if it is not one. Speed matters, because every
 /// relayed `EVALSHA` has 40 digits to parse.
 const HEX_VALUES: [u8; 256] = {
-    let (mut values, mut value) = ([u8::MAX; 256], 0);
+    let mut values = [u8::MAX; 256];
+    let mut value = 0;
     while value < 16 {
         let digit = b"0123456789abcdef"[value as usize];
-        (values[digit as usize], values[digit.to_ascii_uppercase() as usize]) = (value, value);
+        values[digit as usize] = value;
+        values[digit.to_ascii_uppercase() as usize] = value;
         value += 1;
     }
     values
@@ -59,7 +61,8 @@ impl ScriptDigest {
     /// Parses a script's SHA-1 digest from exactly 40 hex digits, in either case.
     pub fn parse(digits: &[u8]) -> Option<Self> {
         let digits: &[u8; 40] = digits.try_into().ok()?;
-        let (mut digest, mut all_bits) = ([0; 20], 0);
+        let mut digest = [0; 20];
+        let mut all_bits = 0;
         for (byte, pair) in digest.iter_mut().zip(digits.as_chunks::<2>().0) {
             let [high, low] = pair.map(|digit| HEX_VALUES[usize::from(digit)]);
             *byte = high << 4 | low;
@@ -349,7 +352,8 @@ fn is_lock_code(digest: ScriptDigest, text: &Bytes) -> bool {
         patterns: Arc::new([]),
     };
     let change = |holder: Option<Bytes>| {
-        let (held, name) = (holder.map(|value| HeldKey::by_value(value, 1_000)), WORD);
+        let held = holder.map(|value| HeldKey::by_value(value, 1_000));
+        let name = WORD;
         let mut key = OneKey::new(&name, held.as_ref(), Some(0));
         lua.evaluate(&call, &mut key).ok()?;
         key.finish(Vec::new()).ok().map(|evaluated| (evaluated.change != KeyChange::Nothing, evaluated.count_change))

@@ -63,7 +63,6 @@ mod tasks;
 mod votes;
 
 use alloc::collections::BTreeSet;
-use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -77,8 +76,8 @@ use self::clock_steps::ToleratedStep;
 pub use self::clock_watch::ClockReading;
 pub use self::duty::{Duty, Memory, Newest, Support, duty};
 pub use self::eviction::Evictions;
-pub use self::failover::sources_needed;
 use self::failover::Views;
+pub use self::failover::sources_needed;
 pub use self::fresh_start::{FreshStart, NoFreshStart};
 use self::generation::Generation;
 pub use self::grace::Grace;
@@ -211,12 +210,11 @@ impl Membership {
         self.votes(node, probe.clock.answered)
     }
 
-
-
     /// Records that a link to this primary was lost or could not be opened.
     pub fn lost(&mut self, node: NodeId) {
         let peer = &mut self.peers[node.index()];
-        (peer.is_busy, peer.waived_at) = (false, None);
+        peer.is_busy = false;
+        peer.waived_at = None;
         self.has_changed |= peer.is_reached.replace(false) != Some(false);
         self.end_view_of(node);
     }
@@ -229,8 +227,6 @@ impl Membership {
             self.has_changed = true;
         }
     }
-
-
 
     /// Changes this proxy's configured `max_ttl`. A higher explicit value is then written into the members' markers. A
     /// lower one shortens no quarantine, because longer locks may still be held.
@@ -285,8 +281,6 @@ impl Membership {
         self.recompute(probe.clock.answered);
     }
 
-
-
     /// Must follow every probe that has shown something new.
     fn recompute(&mut self, now: Moment) {
         self.has_changed = true;
@@ -309,24 +303,13 @@ impl Membership {
         let waits = self.members().any(|peer| peer.is_reachable_and_read() && !self.holds_newest(peer));
         self.wants_probes_since = waits.then_some(now);
     }
-
-
-
 }
 
 /// What is known about the set.
 impl Membership {
-
-
-
     fn quarantine_left(&self, peer: &KnownPrimary, now: Moment) -> Duration {
         self.quarantine().saturating_sub(peer.waited(now))
     }
-
-
-
-
-
 
     /// The members according to the newest record, or `None` if no record has been read yet.
     pub fn newest(&self) -> Option<&Members> {
@@ -431,8 +414,6 @@ impl Membership {
         !peer.shows(probe.marker.as_ref()) || peer.record().is_none()
     }
 }
-
-
 
 /// Lookups and predicates.
 impl Membership {

@@ -125,8 +125,8 @@ impl Coordinator {
             "one node for each primary that the quorum counts"
         );
         let admission = Admission::new(&nodes, Arc::clone(&counters));
-        let (session_limits, permit_scans) =
-            (SessionLimits::new(&rules.sessions), tokio::sync::Mutex::new(Instant::now()));
+        let session_limits = SessionLimits::new(&rules.sessions);
+        let permit_scans = tokio::sync::Mutex::new(Instant::now());
         Arc::new_cyclic(|coordinator| Self {
             set,
             nodes: nodes.into(),
@@ -297,7 +297,8 @@ impl SessionRules {
     pub fn new(session: SessionConfig, limits: impl Into<LockLimits>) -> Self {
         let limits = limits.into();
         let SessionConfig { max_lifetime, client_silence, release_on_close } = session;
-        let (max, max_per_connection) = (limits.session_locks, limits.session_locks_per_connection);
+        let max = limits.session_locks;
+        let max_per_connection = limits.session_locks_per_connection;
         Self { max_lifetime, client_silence, release_on_close, max, max_per_connection }
     }
 }
@@ -374,7 +375,8 @@ impl Coordinator {
         for QueueSummary { resource, holder, client, .. } in &mut queues {
             let Some(SeenHolder { by: HeldBy::Record(record), since, is_exact }) = holder else { continue };
             if let Some(granted_at) = self.stats().and_then(|stats| stats.granted_at(resource, record)) {
-                (*since, *is_exact) = (granted_at, true);
+                *since = granted_at;
+                *is_exact = true;
             }
             *client = Token::of_record(&*record).ok().and_then(|token| self.client_of(resource, &token));
         }

@@ -80,7 +80,8 @@ impl EntropyPool {
             // This fails only if the system has no random source at all, and a proxy without unguessable tokens must
             // not grant locks. `server` draws once at startup, so it fails before the first client connects.
             getrandom::fill(&mut self.bytes).expect("the operating system gives random bytes");
-            (self.used, self.filled_at) = (0, nanos);
+            self.used = 0;
+            self.filled_at = nanos;
         }
         bytes.copy_from_slice(&self.bytes[self.used..][..bytes.len()]);
         self.used += bytes.len();

@@ -183,7 +183,8 @@ impl Primaries {
             members.as_ref().map_or_else(|| MaxTtl::new(config.clone()), |members| members.max_ttl_limit.clone());
         let servers = settings(config, members.as_ref(), entropy, counters);
         let capacity = config.operations_per_primary.div_ceil(config.links_per_primary.max(1));
-        let (mut all, mut links) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut links = Vec::new();
         let inbox = |_| Arc::new(Inbox::new(capacity, Arc::new(Status::new(clock.now())), clock, Arc::clone(counters)));
         let inboxes: Vec<Vec<_>> = servers.iter().map(|_| (0..config.max_links()).map(inbox).collect()).collect();
         let first_inboxes: Vec<_> = inboxes.iter().map(|inboxes| Arc::clone(&inboxes[0])).collect();
@@ -424,7 +425,9 @@ impl Primary {
     /// lower median of the voting primaries' clocks in microseconds.
     fn snapshot(&self, median: Option<u64>) -> PrimarySnapshot {
         let statuses = || self.inboxes().iter().map(|inbox| &inbox.status);
-        let (refusal, shown, now) = (self.settings.write_refusal.get(), self.representative(), self.now());
+        let refusal = self.settings.write_refusal.get();
+        let shown = self.representative();
+        let now = self.now();
         let (state, since) = refusal.as_ref().map_or(shown.state_since(), |(_, since)| (PrimaryState::Down, *since));
         PrimarySnapshot {
             address: self.address().to_owned(),

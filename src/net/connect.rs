@@ -116,7 +116,8 @@ async fn dial(address: SocketAddr) -> io::Result<Socket> {
 fn alternating(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_ipv6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (first, second): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| address.is_ipv6() == is_ipv6);
-    let (mut first, mut second) = (first.into_iter(), second.into_iter());
+    let mut first = first.into_iter();
+    let mut second = second.into_iter();
     let mut all = Vec::with_capacity(first.len() + second.len());
     while first.len() + second.len() > 0 {
         all.extend(first.next());

@@ -97,7 +97,8 @@ fn start_or_join(name: Name) -> io::Result<Lookup> {
 fn look_up(name: Name) -> io::Result<Vec<SocketAddr>> {
     let began = Instant::now();
     let addresses: Vec<_> = name.to_socket_addrs()?.collect();
-    let (mut answers, received) = (slow_answers(), Instant::now());
+    let mut answers = slow_answers();
+    let received = Instant::now();
     answers.retain(|other, answer| *other != name && answer.received.elapsed() < SLOW_ANSWER_LIFETIME);
     if received - began >= SLOW_LOOKUP {
         answers.insert(name, SlowAnswer { addresses: addresses.clone(), received, refreshed: received });

@@ -255,7 +255,9 @@ impl SentinelService {
     /// Returns the endpoint for an address that the sentinels announce, after applying `address_map`.
     pub fn server(&self, announced: Address) -> Endpoint {
         let address = mapped(&self.address_map, announced);
-        let (user, password, tls) = (self.user.clone(), self.password.clone(), self.tls.clone());
+        let user = self.user.clone();
+        let password = self.password.clone();
+        let tls = self.tls.clone();
         Endpoint { address, user, password, database: self.database, tls, name: None }
     }
 

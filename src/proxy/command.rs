@@ -248,8 +248,10 @@ impl<'a> ArgumentCursor<'a> {
         let allowed = u64::try_from(millis).ok().filter(|&millis| millis >= limits.smallest_ttl_ms);
         let allowed =
             allowed.and_then(Ttl::from_millis).filter(|&ttl| ttl <= limits.configured_max_ttl.max(limits.max_ttl));
-        let (command, smallest_ms) = (self.command, limits.smallest_ttl_ms);
-        let (largest_ms, configured_ms) = (limits.max_ttl.as_millis(), limits.configured_max_ttl.as_millis());
+        let command = self.command;
+        let smallest_ms = limits.smallest_ttl_ms;
+        let largest_ms = limits.max_ttl.as_millis();
+        let configured_ms = limits.configured_max_ttl.as_millis();
         match allowed {
             Some(ttl) if ttl <= limits.max_ttl => Ok(ttl),
             Some(_) => Err(CommandError::TtlNotInForce { command, smallest_ms, largest_ms, configured_ms }),

@@ -522,7 +522,8 @@ fn quorum(values: &mut Values, total: usize, source: &Key) -> Option<Quorum> {
             "two primaries give no redundancy: when either is down, no lock can be taken; configure three",
         );
     } else if total.is_multiple_of(2) {
-        let (spare, fewer) = (total - majority.needed(), total - 1);
+        let spare = total - majority.needed();
+        let fewer = total - 1;
         let text =
             format!("{total} primaries tolerate the loss of {spare}, and so do {fewer}; configure an odd number");
         values.warn(source, text);
@@ -628,7 +629,8 @@ fn pair_error<N: std::fmt::Display>(
     smaller: &Key,
     (large, small): (N, N),
 ) {
-    let (larger_path, smaller_path) = (larger.path, smaller.path);
+    let larger_path = larger.path;
+    let smaller_path = smaller.path;
     if values.is_given(larger) {
         values.report(larger, format!("is {large}; it {rule} {smaller_path}, which is {small}"));
     } else {
@@ -678,7 +680,8 @@ impl Effective {
     /// Applies the values of `new` that can change while the proxy runs, and returns which keys changed.
     pub fn reload(&mut self, new: Self) -> Changes {
         let mut changes = Changes::default();
-        let (old, next) = (&self.config, &new.config);
+        let old = &self.config;
+        let next = &new.config;
         // Passwords are updated first; any remaining difference needs a restart.
         let primaries = (renew(&of_primaries(old), &of_primaries(next)), old.primaries != next.primaries);
         let upstream = (renew(&upstream_passwords(old), &upstream_passwords(next)), old.upstream != next.upstream);
@@ -704,7 +707,8 @@ impl Effective {
                 changes.at_restart.push(key.path);
             } else if now {
                 changes.now.push(key.path);
-                (*shown, *location) = (new_shown.clone(), new_location.clone());
+                *shown = new_shown.clone();
+                *location = new_location.clone();
             }
         }
         // A server that stays configured until a restart may still use a file that the new configuration does not name.

@@ -290,7 +290,8 @@ fn rules(config: &Config, sender: u64) -> Rules {
 /// Returns a function that reports the current state of the primaries and whether the proxy is ready, for `INFO` and
 /// the admin server.
 fn snapshots(primaries: &Arc<Primaries>, drain: &Drain) -> impl Fn() -> Snapshot + Send + Sync + use<> {
-    let (primaries, drain) = (Arc::clone(primaries), drain.clone());
+    let primaries = Arc::clone(primaries);
+    let drain = drain.clone();
     move || primaries.judge(drain.has_begun())
 }
 

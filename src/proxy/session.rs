@@ -586,7 +586,8 @@ impl Session {
     fn take_upstream_replies(&mut self) {
         while let Some((relay, _, view)) = self.relay_parts() {
             let event = relay.next_event(&view);
-            let (was_reset, version) = (relay.take_reset(), relay.version());
+            let was_reset = relay.take_reset();
+            let version = relay.version();
             if was_reset {
                 self.reset_connection();
             }

@@ -404,7 +404,9 @@ impl<'a> Words<'a> {
                         None => return NextWord::Incomplete,
                     },
                 };
-                (*rest, *skipped, *left) = (after, length.saturating_add(2), *left - 1);
+                *rest = after;
+                *skipped = length.saturating_add(2);
+                *left -= 1;
                 next
             }
         }

@@ -16,7 +16,8 @@ pub fn matches_key(pattern: &[u8], text: &[u8]) -> bool {
 /// Takes at most O(pattern length × text length) time, because it backtracks only to the last star. That is sufficient:
 /// whatever an earlier star could consume, the last one can consume as well.
 fn matches_folded(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
-    let (mut pattern, mut text) = (pattern, text);
+    let mut pattern = pattern;
+    let mut text = text;
     // The backtracking point: the pattern after the last star, and the text at which it was last tried.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
@@ -31,12 +32,14 @@ fn matches_folded(pattern: &[u8], text: &[u8], fold: fn(u8) -> u8) -> bool {
         if let [byte, rest @ ..] = text
             && let Some(after) = step(pattern, *byte, fold)
         {
-            (pattern, text) = (after, rest);
+            pattern = after;
+            text = rest;
             continue;
         }
         let Some((after_star, [_, rest @ ..])) = retry else { return false };
         retry = Some((after_star, rest));
-        (pattern, text) = (after_star, rest);
+        pattern = after_star;
+        text = rest;
     }
 }
 
@@ -70,7 +73,8 @@ fn class(class: &[u8], byte: u8, fold: fn(u8) -> u8) -> (bool, &[u8]) {
                 rest
             }
             [first, b'-', last, rest @ ..] => {
-                let (first, last) = (fold(*first), fold(*last));
+                let first = fold(*first);
+                let last = fold(*last);
                 found |= (first.min(last)..=first.max(last)).contains(&byte);
                 rest
             }

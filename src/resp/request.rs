@@ -305,7 +305,8 @@ impl RequestDecoder {
             let (length, start) = header(b'$', end, PROTOCOL_BULK_BYTES)?;
             limits.check_bulk(length, bytes).ok()?;
             self.arguments.push(start..start + length);
-            (bytes, end) = (bytes + length, start + length + 2);
+            bytes += length;
+            end = start + length + 2;
         }
         (count > 0 && end <= buffer.len()).then_some(end)
     }

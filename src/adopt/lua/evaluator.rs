@@ -277,7 +277,8 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                 (other, _) => return Err(self.operand_error("index", from, &other)),
             },
             Expression::Call(from, ref arguments) => {
-                let (function, arguments) = (self.value(from)?, self.all(arguments)?);
+                let function = self.value(from)?;
+                let arguments = self.all(arguments)?;
                 self.line = line;
                 let LuaValue::Function(builtin) = function else {
                     return Err(self.operand_error("call", from, &function));
@@ -375,7 +376,8 @@ impl<'a, 'key> Evaluation<'a, 'key> {
             ">" | ">=" => self.is_less(&right, &left, operator == ">=")?,
             ".." => LuaValue::Text([text(from[0], &left)?, text(from[1], &right)?].concat().into()),
             _ => {
-                let (left, right) = (number(from[0], &left)?, number(from[1], &right)?);
+                let left = number(from[0], &left)?;
+                let right = number(from[1], &right)?;
                 LuaValue::Number(match operator {
                     "+" => left + right,
                     "-" => left - right,

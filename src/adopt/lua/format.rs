@@ -5,7 +5,8 @@ use super::value::{LuaValue, truncated};
 /// Implements Lua's `string.format`. Returns `None` where Lua raises an error: a directive is malformed, or its
 /// argument is missing or has the wrong type.
 pub(super) fn format(mut template: &[u8], arguments: &[LuaValue]) -> Option<Vec<u8>> {
-    let (mut output, mut arguments) = (Vec::new(), arguments.iter());
+    let mut output = Vec::new();
+    let mut arguments = arguments.iter();
     loop {
         template = match template {
             [] => return Some(output),

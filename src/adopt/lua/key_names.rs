@@ -59,7 +59,8 @@ impl KeyTemplate {
     fn find(text: &Bytes, is_meant: impl Fn(&[u8]) -> bool) -> Vec<Self> {
         use Lexeme::{Constant, Fixed, Name};
         let lexemes: Vec<Lexeme> = lexemes(text).into_iter().flatten().map(|(lexeme, _)| lexeme).collect();
-        let (mut variables, mut templates) = (HashMap::new(), Vec::new());
+        let mut variables = HashMap::new();
+        let mut templates = Vec::new();
         for start in 0..lexemes.len() {
             match &lexemes[start..lexemes.len().min(start + TEMPLATE_LEXEMES)] {
                 [Name(name), Fixed("="), value @ ..] => {
@@ -147,7 +148,8 @@ fn concatenation(mut lexemes: &[Lexeme], variables: &HashMap<&Bytes, Vec<NamePar
 /// Returns how many of the Lua tokens at the start of `lexemes` make up one operand, including its field accesses,
 /// indexes and call arguments.
 fn operand_length(lexemes: &[Lexeme]) -> usize {
-    let (mut depth, mut expects_name) = (0_usize, true);
+    let mut depth = 0_usize;
+    let mut expects_name = true;
     let ends_operand = |lexeme: &Lexeme| {
         match lexeme {
             Lexeme::Fixed("(" | "[" | "{") => depth += 1,

@@ -28,7 +28,8 @@ const SIGNS: [&str; 27] = [
 /// Returns the lexemes of a script, each with the line on which it ends.
 pub(super) fn lexemes(text: &Bytes) -> Result<Vec<(Lexeme, usize)>, String> {
     let mut rest = text.get(shebang(text).map_or(0, <[u8]>::len)..).unwrap_or_default();
-    let (mut line, mut all) = (1, Vec::new());
+    let mut line = 1;
+    let mut all = Vec::new();
     while !rest.is_empty() {
         let (lexeme, length) = lexeme(text, rest).ok_or_else(|| not_lua(line))?;
         let (read, behind) = rest.split_at_checked(length).ok_or_else(|| not_lua(line))?;

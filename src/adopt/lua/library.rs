@@ -259,7 +259,8 @@ fn computed(builtin: Builtin, arguments: &[LuaValue]) -> Option<LuaValue> {
             let text = value.text()?;
             // Indexes start at 1; negative ones count from the end.
             let position = |value: &LuaValue| {
-                let (position, length) = (truncated(value.number()?), i64::try_from(text.len()).ok()?);
+                let position = truncated(value.number()?);
+                let length = i64::try_from(text.len()).ok()?;
                 Some(usize::try_from(if position < 0 { position + length + 1 } else { position }).unwrap_or(0))
             };
             let end = end.first().map_or(Some(text.len()), position)?.min(text.len());

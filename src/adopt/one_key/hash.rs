@@ -96,7 +96,8 @@ impl OneKey<'_> {
     /// Writes the hash, and keeps the key's expiry.
     fn store(&mut self, hash: &HashValue) {
         let left_ms = self.held.as_ref().and_then(|held| held.left_ms);
-        (self.is_written, self.awaits_expiry) = (true, false);
+        self.is_written = true;
+        self.awaits_expiry = false;
         self.held = Some(HeldKey { value: hash.encode(), left_ms, by: HeldBy::Value });
     }
 

@@ -190,7 +190,11 @@ impl AcquireTally {
             return AcquireStep::Done(verdict);
         }
         let needed = self.quorum.needed();
-        let (mut granted, mut own, mut held, mut pending, mut unanswered) = (0, 0, 0, 0, self.quorum.absent());
+        let mut granted = 0;
+        let mut own = 0;
+        let mut held = 0;
+        let mut pending = 0;
+        let mut unanswered = self.quorum.absent();
         for class in self.classes() {
             match class {
                 VoteClass::Granted => granted += 1,

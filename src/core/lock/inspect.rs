@@ -93,7 +93,8 @@ impl InspectTally {
     /// Returns whether the outstanding replies can no longer change if a quorum agrees, on a holder or a free key.
     pub fn is_agreement_settled(&self) -> bool {
         let found = |node| if let InspectVote::Held(holder, _) = self.vote(node) { Some(holder) } else { None };
-        let (answered, needed) = (self.answered(), self.quorum.needed());
+        let answered = self.answered();
+        let needed = self.quorum.needed();
         let agreeing = |one| answered.iter().filter(|other| found(*other) == found(one)).count();
         let most = answered.iter().map(agreeing).max().unwrap_or(0);
         most >= needed || most + self.quorum.nodes().filter(|node| self.is_pending(*node)).count() < needed

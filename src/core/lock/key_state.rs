@@ -56,7 +56,9 @@ struct Replica {
 impl KeyState {
     /// Derives the key's state from the primaries' replies in `inspect`. Returns `None` while they are inconclusive.
     pub fn of(inspect: &InspectTally, quorum: Quorum) -> Option<Self> {
-        let (mut replicas, mut tokens, mut foreign) = (Vec::new(), Vec::new(), Vec::new());
+        let mut replicas = Vec::new();
+        let mut tokens = Vec::new();
+        let mut foreign = Vec::new();
         for node in quorum.nodes() {
             match inspect.vote(node) {
                 InspectVote::Held(Holder::Value(bytes), left) => match AdoptedRecord::parse(bytes) {

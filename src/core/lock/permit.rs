@@ -286,7 +286,8 @@ pub fn record_of(resource: Resource, token: Token) -> (Resource, Token) {
 fn split_token(token: &[u8]) -> Option<(usize, u16)> {
     let max_len = PERMITS.ilog10() as usize + 2;
     let dot = token.len() - token.iter().rev().take(max_len).position(|&byte| byte == b'.')? - 1;
-    let (record, number) = (&token[..dot], &token[dot + 1..]);
+    let record = &token[..dot];
+    let number = &token[dot + 1..];
     let digits = record.len().checked_sub(TOKEN_HEX_DIGITS)?;
     let is_signed = record[digits..].iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
         && (digits == 0 || record[digits - 1] == b':');

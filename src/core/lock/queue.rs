@@ -275,7 +275,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             self.timers.extend(turn_end.map(|at| (at, Timer::Waiter(id))));
         }
 
-        let (names, rank, has_turn) = (Arc::clone(&waiter.names), waiter.rank, waiter.turns.has_turn());
+        let names = Arc::clone(&waiter.names);
+        let rank = waiter.rank;
+        let has_turn = waiter.turns.has_turn();
         self.reserve(id);
         for (name, finding) in names.iter().zip(findings) {
             if let Some(line) = self.lines.get_mut(name) {
@@ -517,7 +519,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     fn relocate(&mut self, id: WaiterId, owner: OwnerHash, arrival: Arrival) {
         let Some(waiter) = self.waiters.get_mut(&id).filter(|it| it.rank.listed.arrival != arrival) else { return };
-        let (before, names) = (waiter.rank, Arc::clone(&waiter.names));
+        let before = waiter.rank;
+        let names = Arc::clone(&waiter.names);
         waiter.rank.listed.arrival = arrival;
         waiter.is_owner_served |= arrival > before.listed.arrival;
         waiter.wake(&mut self.woken);

@@ -113,7 +113,8 @@ impl Race {
     pub fn handle_attempt(&mut self, survey: &mut Survey, order: &[NodeId], random: u64) -> RaceStep {
         let is_favourite = self.is_favourite(survey, order);
         if self.is_refused(survey) {
-            (self.splits, self.times_favourite) = (0, 0);
+            self.splits = 0;
+            self.times_favourite = 0;
             return RaceStep::Refuse;
         }
         let up_to =

@@ -78,7 +78,8 @@ impl RenewalLoad {
     pub fn handle_success(&mut self, started: Moment, now: Moment) {
         self.successes += 1.0;
         if started >= self.newest {
-            (self.newest, self.latency) = (started, now.since(started));
+            self.newest = started;
+            self.latency = now.since(started);
             let delay = self.delay(now).min(self.latency);
             // Latency that no gap explains is queueing, which more renewals in flight would only add to.
             self.delay = if self.latency > 2 * delay { Duration::ZERO } else { delay };
@@ -92,7 +93,8 @@ impl RenewalLoad {
     /// no finished renewal is replaced. A slight excess only halves it, since that may be jitter.
     pub fn adapt_limit(&mut self, ttl: Duration, left: Duration) {
         self.in_flight = self.in_flight.saturating_sub(1);
-        let (current, tolerable) = (2 * self.in_flight, ttl / 8);
+        let current = 2 * self.in_flight;
+        let tolerable = ttl / 8;
         if !self.has_backlog {
             self.halves = None;
         } else if self.latency > tolerable && self.delay.is_zero() {

@@ -59,7 +59,8 @@ impl WatchTally {
     pub fn handle_vote(&mut self, node: NodeId, vote: WatchVote) {
         if let WatchVote::Counters { watched, changed } = vote {
             self.answered.insert(node);
-            (self.watched[node.index()], self.changed[node.index()]) = (watched, changed);
+            self.watched[node.index()] = watched;
+            self.changed[node.index()] = changed;
         }
     }
 

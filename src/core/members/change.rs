@@ -131,26 +131,26 @@ impl ChangeStep {
             let silent: Vec<Name> = members.names().iter().filter(|name| !votes(name)).cloned().collect();
             return if silent.is_empty() { Self::Done } else { Self::Wait(silent) };
         };
-        
-// One newcomer at a time, since it only helps once it votes. Do not wait for one that is no longer wanted.
+
+        // One newcomer at a time, since it only helps once it votes. Do not wait for one that is no longer wanted.
         let waiting = members.names().iter().find(|name| {
             members.is_newcomer(name) && wanted.contains(name) && state(name) == Some(CandidateState::Silent)
         });
         if let Some(newcomer) = waiting {
             return Self::Wait(vec![newcomer.clone()]);
         }
-        
-let (voting, needed) = (members.names().iter().filter(|name| votes(name)).count(), members.quorum().needed());
+
+        let (voting, needed) = (members.names().iter().filter(|name| votes(name)).count(), members.quorum().needed());
         if voting < needed {
             return Self::Blocked(Obstacle::NoQuorum { voting, needed });
         }
-        
-let found = change.coming().map(|name| (name, state(name).unwrap_or(CandidateState::Unreachable)));
+
+        let found = change.coming().map(|name| (name, state(name).unwrap_or(CandidateState::Unreachable)));
         if let Some((name, state @ (CandidateState::Unreachable | CandidateState::Unfit))) = found {
             return Self::Blocked(Obstacle::Newcomer(name.clone(), state));
         }
-        
-let keeps_quorum =
+
+        let keeps_quorum =
             |next: &Members| next.names().iter().filter(|name| votes(name)).count() >= next.quorum().needed();
         // A replacement may begin with the addition alone.
         let addition = change.going().and(change.coming()).cloned().map(MemberChange::Add);
@@ -159,8 +159,8 @@ let keeps_quorum =
             // Prefer adding first, so that the outgoing member keeps voting until its successor does.
             alternatives.reverse();
         }
-        
-let made: Vec<_> =
+
+        let made: Vec<_> =
             alternatives.into_iter().flatten().filter_map(|it| members.after(&it).map(|next| (it, next))).collect();
         let chosen =
             made.iter().find(|(_, next)| keeps_quorum(next)).or(made.first().filter(|_| members.names().len() == 1));
@@ -216,7 +216,8 @@ impl Promise {
         let text = core::str::from_utf8(value).ok()?;
         let mut words = text.splitn(5, ' ');
         let is_known_version = words.next()? == VERSION;
-        let (generation, promised) = (words.next()?.parse().ok()?, BallotNumber::parse(words.next()?)?);
+        let generation = words.next()?.parse().ok()?;
+        let promised = BallotNumber::parse(words.next()?)?;
         let accepted = match (words.next(), words.next()) {
             (None, None) => None,
             (ballot, members) => Some((BallotNumber::parse(ballot?)?, Members::parse(members?.as_bytes())?)),

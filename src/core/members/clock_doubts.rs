@@ -120,6 +120,5 @@ impl Membership {
         }
 
         self.has_changed = true;
-        
     }
 }

@@ -44,7 +44,11 @@ pub(super) struct KnownClock {
 
 /// What the unclassified steps call for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict { DataLoss, HoldBack, IgnoreVotes }
+enum Verdict {
+    DataLoss,
+    HoldBack,
+    IgnoreVotes,
+}
 
 /// A step by which grants are held back.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -70,7 +74,8 @@ pub struct StoredStep {
 
 impl KnownClock {
     pub(super) fn new(drift: Drift) -> Self {
-        let (watch, gain) = (ClockWatch::new(drift), Gain::default());
+        let watch = ClockWatch::new(drift);
+        let gain = Gain::default();
         Self {
             watch,
             read_at: None,
@@ -89,8 +94,8 @@ impl KnownClock {
         self.read_at = self.read_at.max(Some(reading.asked));
         let baseline = self.watch.baseline_micros().unwrap_or(0);
         let Some(gain) = self.watch.observe(reading).filter(|_| !is_accounted_for) else { return false };
-        
-let earlier = self.step.map_or_else(Gain::default, |_| self.gain);
+
+        let earlier = self.step.map_or_else(Gain::default, |_| self.gain);
         self.gain = Gain { least: earlier.least + gain.least, most: earlier.most + gain.most, ..gain };
         self.step.get_or_insert(reading.answered);
         if gain.least > RESOLUTION || self.doubt.is_some() {
@@ -112,8 +117,8 @@ impl Membership {
 
     /// Records the step that the server `run` stores. A handshake must report it before its first probe.
     pub fn inherit_step(&mut self, node: NodeId, run: &str, step: StoredStep, now: Moment) {
-        let (until, most) =
-            (now.after(step.left + self.rules.drift.during(step.left)), step.gain.saturating_sub(self.grant_delay()));
+        let until = now.after(step.left + self.rules.drift.during(step.left));
+        let most = step.gain.saturating_sub(self.grant_delay());
         let peer = &mut self.peers[node.index()];
         if peer.run.as_deref().map(process_of) == Some(process_of(run)) {
             return;
@@ -145,8 +150,8 @@ impl Membership {
         let clock = &mut self.peers[node.index()].clock;
         let (until, _) = clock.witnessed.filter(|(until, due)| *due <= now && now < *until)?;
         clock.witnessed = Some((until, now.after(MARKING_RETRY_DELAY / 2)));
-        
-// A stored gain never falls, so a bound that a stall has inflated gets the time to be narrowed first.
+
+        // A stored gain never falls, so a bound that a stall has inflated gets the time to be narrowed first.
         let is_recent = |it: ClockReading| now.since(it.answered) < 2 * self.rules.probe_interval;
         let settled = |gain: &Gain| if gain.slow_reading.is_some_and(is_recent) { gain.least } else { gain.most };
         let span = clock.doubt.map(|doubt| doubt.span);
@@ -156,16 +161,19 @@ impl Membership {
 
     /// Revises the tolerated steps by a later reading. Clocks that show one step a moment apart must not add it up.
     pub(super) fn revise_clock_steps(&mut self, node: NodeId, reading: ClockReading) {
-        let (now, until) = (reading.answered, reading.answered.after(self.quarantine()));
+        let now = reading.answered;
+        let until = reading.answered.after(self.quarantine());
         if let Some(step) = self.tolerated.last_mut().filter(|it| it.unread.0.contains(node) && now < it.unread.1) {
             step.unread.0.remove(node);
             let clock = &mut self.peers[node.index()].clock;
             if clock.step.take_if(|_| clock.gain.least <= CLOCK_GAIN).is_some() {
-                (step.gains[node.index()], step.until, self.has_changed) = (clock.gain, until, true);
+                step.gains[node.index()] = clock.gain;
+                step.until = until;
+                self.has_changed = true;
             }
         }
-        
-for gain in self.tolerated.iter_mut().filter_map(|step| step.gains.get_mut(node.index())) {
+
+        for gain in self.tolerated.iter_mut().filter_map(|step| step.gains.get_mut(node.index())) {
             let before = gain.most;
             gain.narrow(reading, self.rules.drift);
             self.has_changed |= gain.most < before;
@@ -173,71 +181,92 @@ for gain in self.tolerated.iter_mut().filter_map(|step| step.gains.get_mut(node.
     }
 
     /// Decides once every other primary has been probed since the step, or the wait for that has timed out.
-pub(super) fn classify_clock_steps(&mut self, now: Moment) {
-if self.tolerated.first().is_some_and(|step| step.until <= now) { self.tolerated.remove(0); self.has_changed = true; }
+    pub(super) fn classify_clock_steps(&mut self, now: Moment) {
+        if self.tolerated.first().is_some_and(|step| step.until <= now) {
+            self.tolerated.remove(0);
+            self.has_changed = true;
+        }
 
-let is_decidable = |since| now >= self.classification_deadline(since) || self.has_read_clocks_since(since);
-if self.peers.iter().filter_map(|peer| peer.clock.step).any(is_decidable) { self.decide_clock_steps(now); }
-}
+        let is_decidable = |since| now >= self.classification_deadline(since) || self.has_read_clocks_since(since);
+        if self.peers.iter().filter_map(|peer| peer.clock.step).any(is_decidable) {
+            self.decide_clock_steps(now);
+        }
+    }
 
-/// Unreachable primaries matter too: if all links were lost together, it was the proxy that was suspended. But they cannot
-/// change the verdict on a majority's small steps.
-fn has_read_clocks_since(&self, since: Moment) -> bool {
-let small = self.stepped().filter(|clock| clock.gain.least <= CLOCK_GAIN).count();
-let is_settled = small >= self.rules.quorum.blocking();
+    /// Unreachable primaries matter too: if all links were lost together, it was the proxy that was suspended. But they cannot
+    /// change the verdict on a majority's small steps.
+    fn has_read_clocks_since(&self, since: Moment) -> bool {
+        let small = self.stepped().filter(|clock| clock.gain.least <= CLOCK_GAIN).count();
+        let is_settled = small >= self.rules.quorum.blocking();
 
-let others = self.peers.iter().filter(|peer| peer.run.is_some() && peer.clock.step.is_none());
-others.filter(|peer| peer.is_reached == Some(true) || !is_settled).all(|peer| peer.clock.read_at >= Some(since))
-}
+        let others = self.peers.iter().filter(|peer| peer.run.is_some() && peer.clock.step.is_none());
+        others.filter(|peer| peer.is_reached == Some(true) || !is_settled).all(|peer| peer.clock.read_at >= Some(since))
+    }
 
-/// The clocks whose steps are unclassified.
-fn stepped(&self) -> impl Iterator<Item = &KnownClock> { self.peers.iter().map(|peer| &peer.clock).filter(|clock| clock.step.is_some()) }
+    /// The clocks whose steps are unclassified.
+    fn stepped(&self) -> impl Iterator<Item = &KnownClock> {
+        self.peers.iter().map(|peer| &peer.clock).filter(|clock| clock.step.is_some())
+    }
 
     #[cold]
-fn decide_clock_steps(&mut self, now: Moment) {
-let verdict = self.step_verdict(now);
-let until = now.after(self.quarantine());
-if verdict == Verdict::HoldBack { self.tolerate_steps(now, until); }
+    fn decide_clock_steps(&mut self, now: Moment) {
+        let verdict = self.step_verdict(now);
+        let until = now.after(self.quarantine());
+        if verdict == Verdict::HoldBack {
+            self.tolerate_steps(now, until);
+        }
 
-for peer in self.peers.iter_mut().filter(|peer| peer.clock.step.is_some()) {
-peer.clock.step = None;
-match verdict {
-Verdict::HoldBack => {}
-Verdict::DataLoss => peer.record_loss(QuarantineReason::ClockStepped),
-Verdict::IgnoreVotes => { peer.clock.ignored_until = Some(until); peer.clock.witnessed = Some((until, now)); self.quarantines += 1; }
-}
-}
-self.has_changed = true;
-}
+        for peer in self.peers.iter_mut().filter(|peer| peer.clock.step.is_some()) {
+            peer.clock.step = None;
+            match verdict {
+                Verdict::HoldBack => {}
+                Verdict::DataLoss => peer.record_loss(QuarantineReason::ClockStepped),
+                Verdict::IgnoreVotes => {
+                    peer.clock.ignored_until = Some(until);
+                    peer.clock.witnessed = Some((until, now));
+                    self.quarantines += 1;
+                }
+            }
+        }
+        self.has_changed = true;
+    }
 
-/// The rule of this module.
-fn step_verdict(&self, now: Moment) -> Verdict {
-let gain = self.stepped().map(|clock| clock.gain.least).max().unwrap_or_default();
-let follows_large_step = self.stepped().any(|clock| clock.ignored_until > Some(now));
-let is_small = gain + self.tolerated_gain(|it| it.least) <= CLOCK_GAIN && !follows_large_step;
+    /// The rule of this module.
+    fn step_verdict(&self, now: Moment) -> Verdict {
+        let gain = self.stepped().map(|clock| clock.gain.least).max().unwrap_or_default();
+        let follows_large_step = self.stepped().any(|clock| clock.ignored_until > Some(now));
+        let is_small = gain + self.tolerated_gain(|it| it.least) <= CLOCK_GAIN && !follows_large_step;
 
-// Clocks are seldom stepped at the same moment, so the first may have been taken for a minority.
-let is_lost = |peer: &KnownPrimary| peer.standing.loss().is_some() || peer.standing.is_recovering();
-let affected = self.peers.iter().filter(|peer| peer.is_clock_ahead() || is_lost(peer)).count();
-let ahead = self.peers.iter().filter(|peer| peer.is_clock_ahead()).count();
+        // Clocks are seldom stepped at the same moment, so the first may have been taken for a minority.
+        let is_lost = |peer: &KnownPrimary| peer.standing.loss().is_some() || peer.standing.is_recovering();
+        let affected = self.peers.iter().filter(|peer| peer.is_clock_ahead() || is_lost(peer)).count();
+        let ahead = self.peers.iter().filter(|peer| peer.is_clock_ahead()).count();
 
-let blocking = self.rules.quorum.blocking();
-if is_small && affected >= blocking { Verdict::HoldBack } else if ahead >= blocking { Verdict::IgnoreVotes } else { Verdict::DataLoss }
-}
+        let blocking = self.rules.quorum.blocking();
+        if is_small && affected >= blocking {
+            Verdict::HoldBack
+        } else if ahead >= blocking {
+            Verdict::IgnoreVotes
+        } else {
+            Verdict::DataLoss
+        }
+    }
 
-fn tolerate_steps(&mut self, now: Moment, until: Moment) {
-let gain = |peer: &KnownPrimary| if peer.clock.step.is_some() { peer.clock.gain } else { Gain::default() };
-let unread = self.rules.quorum.nodes().filter(|it| self.peers[it.index()].is_reached != Some(true));
-let step = ToleratedStep {
-gains: self.peers.iter().map(gain).collect(), until, unread: (unread.collect(), self.classification_deadline(now)),
-is_refutable: self.stepped().all(|clock| clock.doubt.is_some()),
-};
-self.tolerated.push(step);
-self.peers.iter_mut().for_each(|peer| peer.clock.witnessed = Some((until, now)));
+    fn tolerate_steps(&mut self, now: Moment, until: Moment) {
+        let gain = |peer: &KnownPrimary| if peer.clock.step.is_some() { peer.clock.gain } else { Gain::default() };
+        let unread = self.rules.quorum.nodes().filter(|it| self.peers[it.index()].is_reached != Some(true));
+        let step = ToleratedStep {
+            gains: self.peers.iter().map(gain).collect(),
+            until,
+            unread: (unread.collect(), self.classification_deadline(now)),
+            is_refutable: self.stepped().all(|clock| clock.doubt.is_some()),
+        };
+        self.tolerated.push(step);
+        self.peers.iter_mut().for_each(|peer| peer.clock.witnessed = Some((until, now)));
 
-// The validities of the rounds in flight rest on records that the step has shortened.
-self.views.void(self.views.current);
-}
+        // The validities of the rounds in flight rest on records that the step has shortened.
+        self.views.void(self.views.current);
+    }
 
     /// The deadline for deciding about a step that was seen at `since`.
     pub(super) fn classification_deadline(&self, since: Moment) -> Moment {

@@ -122,19 +122,19 @@ impl ClockWatch {
         let ceiling = *self.ceiling.get_or_insert(fresh);
         let excess = offset(reading.answered) - ceiling.at(reading.answered, self.drift);
         let has_stepped = excess > micros(CLOCK_STEP);
-        
-let threshold = micros(CLOCK_STEP) / 4;
+
+        let threshold = micros(CLOCK_STEP) / 4;
         if excess > threshold && (!has_stepped || self.gaining.is_some()) {
             self.gaining =
                 Some(Ceiling { offset_micros: offset(reading.answered) - threshold, since: reading.answered });
         }
         self.gaining.take_if(|gaining| fresh.offset_micros < gaining.at(reading.asked, self.drift));
-        
-if has_stepped || fresh.offset_micros < ceiling.at(reading.asked, self.drift) {
+
+        if has_stepped || fresh.offset_micros < ceiling.at(reading.asked, self.drift) {
             self.ceiling = Some(fresh);
         }
-        
-let uncertainty = |it: ClockReading| it.uncertainty(reading.answered, self.drift);
+
+        let uncertainty = |it: ClockReading| it.uncertainty(reading.answered, self.drift);
         let has_stepped_back = || previous.overestimate(reading, self.drift) > previous.round_trip();
         self.is_watched = CLOCK_STEP + reading.round_trip() + uncertainty(previous) <= RESOLUTION;
         if has_stepped
@@ -146,8 +146,8 @@ let uncertainty = |it: ClockReading| it.uncertainty(reading.answered, self.drift
             let is_steady = self.is_watched && !has_stepped;
             self.steady_since = if is_steady { self.steady_since.min(reading.micros) } else { reading.micros };
         }
-        
-has_stepped.then(|| {
+
+        has_stepped.then(|| {
             let least = Duration::from_micros(u64::try_from(excess).unwrap_or(u64::MAX));
             // The clock may have been slow since the previous reading, and have stepped just now.
             let most = least + reading.round_trip() + uncertainty(previous);

@@ -3,7 +3,6 @@
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-
 use super::peer::KnownPrimary;
 use super::{Members, Membership, Name};
 use crate::lock::{Moment, NodeId};
@@ -54,7 +53,8 @@ pub enum Duty {
 /// `held` is the record that it stores, unless that was loaded from disk or another server.
 pub fn duty(name: &Name, memory: Memory, held: Option<&Members>, newest: Newest<'_>) -> Duty {
     let Newest { members, support, is_witnessed, admits_newcomer } = newest;
-    let (is_newcomer, is_first) = (members.is_newcomer(name), members.generation() == 1);
+    let is_newcomer = members.is_newcomer(name);
+    let is_first = members.generation() == 1;
     if !members.contains(name) || held == Some(members) || (is_newcomer && !admits_newcomer) {
         return Duty::Nothing;
     }
@@ -101,7 +101,8 @@ impl Membership {
             (false, true) => Support::Minority,
             (false, false) => Support::NoVoter,
         };
-        let (is_witnessed, admits_newcomer) = (self.is_witnessed(peer, now), self.admits_newcomer(peer));
+        let is_witnessed = self.is_witnessed(peer, now);
+        let admits_newcomer = self.admits_newcomer(peer);
         duty(&peer.name, peer.memory(now), peer.held(), Newest { members, support, is_witnessed, admits_newcomer })
     }
 
@@ -177,8 +178,8 @@ impl Membership {
         if let Some(since) = self.wants_probes_since
             && self.peers.iter().all(|peer| !peer.is_reachable_and_read() || peer.was_read_since(since))
         {
-            (self.wants_probes_since, self.has_changed) = (None, true);
+            self.wants_probes_since = None;
+            self.has_changed = true;
         }
     }
 }
-

@@ -105,12 +105,13 @@ impl Superseded {
 impl KnownPrimary {
     /// Records a new connection to the same server as before.
     pub(super) fn reconnected(&mut self, now: Moment) {
-        let Some(Superseded::Reconnecting { failback_at } | Superseded::Pausing { failback_at }) = self.standing.superseded()
+        let Some(Superseded::Reconnecting { failback_at } | Superseded::Pausing { failback_at }) =
+            self.standing.superseded()
         else {
             return;
         };
-        
-if now < failback_at {
+
+        if now < failback_at {
             self.apply(Event::Superseded(Superseded::Pausing { failback_at }));
         } else {
             self.apply(Event::Superseded(Superseded::FailingBack));
@@ -119,21 +120,23 @@ if now < failback_at {
     }
 
     /// Whether the server holds the member's data of an incarnation before the `latest`.
-fn is_superseded_by(&self, latest: Incarnation) -> bool {
-let is_member = self.marker_of_run().is_some() && self.carried().is_some();
-is_member && self.vector.own < latest && !self.lacks_incarnation()
-}
+    fn is_superseded_by(&self, latest: Incarnation) -> bool {
+        let is_member = self.marker_of_run().is_some() && self.carried().is_some();
+        is_member && self.vector.own < latest && !self.lacks_incarnation()
+    }
 
-/// Returns when to fail back to this server, which has just turned out to be superseded.
-fn failback_time(&self, now: Moment) -> Moment {
-// A restarted server is no older one: the proxy that marked it found no incarnations left.
-if self.reason == QuarantineReason::Restarted && self.standing.is_recovering() { return now; }
+    /// Returns when to fail back to this server, which has just turned out to be superseded.
+    fn failback_time(&self, now: Moment) -> Moment {
+        // A restarted server is no older one: the proxy that marked it found no incarnations left.
+        if self.reason == QuarantineReason::Restarted && self.standing.is_recovering() {
+            return now;
+        }
 
-// Exponential backoff, so that proxies that reach different servers switch the member ever less often.
-now.after(FAILBACK_PAUSE * (1 << self.server.failbacks.min(FAILBACK_DOUBLINGS)))
-}
+        // Exponential backoff, so that proxies that reach different servers switch the member ever less often.
+        now.after(FAILBACK_PAUSE * (1 << self.server.failbacks.min(FAILBACK_DOUBLINGS)))
+    }
 
-/// Whether the primary's marker records a data loss for which its crash vector has no incarnation yet.
+    /// Whether the primary's marker records a data loss for which its crash vector has no incarnation yet.
     fn lacks_incarnation(&self) -> bool {
         self.marker_of_run()
             .is_some_and(|marker| marker.state == MarkerState::Forgot && !self.vector.own.began_with(marker.epoch))
@@ -155,22 +158,22 @@ impl Membership {
                 self.incarnations.merge(&self.peers[index].vector.entries);
             }
         }
-        
-for peer in &mut self.peers {
+
+        for peer in &mut self.peers {
             let latest = self.incarnations.of(&peer.name);
             peer.vector.own = peer.vector.entries.of(&peer.name);
             if let Some(vote) = peer.vector.last_vote.take_if(|vote| vote.incarnation < latest) {
                 self.views.void(vote.view);
             }
-            
-if !peer.is_superseded_by(latest) {
-peer.apply(Event::Current(peer.written_phase()));
-} else if peer.standing.superseded().is_none() {
-peer.apply(Event::Superseded(Superseded::Reconnecting { failback_at: peer.failback_time(now) }));
-}
-}
 
-for index in 0..self.peers.len() {
+            if !peer.is_superseded_by(latest) {
+                peer.apply(Event::Current(peer.written_phase()));
+            } else if peer.standing.superseded().is_none() {
+                peer.apply(Event::Superseded(Superseded::Reconnecting { failback_at: peer.failback_time(now) }));
+            }
+        }
+
+        for index in 0..self.peers.len() {
             self.peers[index].vector.announcement = self.announcement(&self.peers[index], now);
         }
     }
@@ -178,12 +181,11 @@ for index in 0..self.peers.len() {
     /// Returns the updated progress of announcing a primary's new incarnation, or `None` if that has not started.
     fn announcement(&self, peer: &KnownPrimary, now: Moment) -> Option<Announcement> {
         let previous = peer.vector.announcement.filter(|it| it.incarnation == peer.vector.own);
-        let Some(members) = self.newest().filter(|_| peer.standing.is_recovering() && !peer.lacks_incarnation())
-        else {
+        let Some(members) = self.newest().filter(|_| peer.standing.is_recovering() && !peer.lacks_incarnation()) else {
             return previous;
         };
-        
-let mut next = previous.unwrap_or(Announcement { incarnation: peer.vector.own, ..Announcement::default() });
+
+        let mut next = previous.unwrap_or(Announcement { incarnation: peer.vector.own, ..Announcement::default() });
         let was_incomplete = next.stored_on.len() < sources_needed(members);
         for node in members.names().iter().filter(|name| **name != peer.name).filter_map(|name| self.node_of(name)) {
             let other = &self.peers[node.index()];
@@ -191,9 +193,9 @@ let mut next = previous.unwrap_or(Announcement { incarnation: peer.vector.own, .
             if has_just_stored {
                 next.stored_on.insert(node);
             }
-            
-// Until now, the old server could form a quorum with this voter.
-if was_incomplete && other.standing.is_voter() && (has_just_stored || previous.is_none()) {
+
+            // Until now, the old server could form a quorum with this voter.
+            if was_incomplete && other.standing.is_voter() && (has_just_stored || previous.is_none()) {
                 next.exposed_until = Some(now);
             }
         }
@@ -221,16 +223,16 @@ if was_incomplete && other.standing.is_voter() && (has_just_stored || previous.i
     pub(super) fn incarnations_write(&self, peer: &KnownPrimary, found: &Marks) -> Option<(Marks, Moment)> {
         let members = self.newest().filter(|_| self.is_undisputed_member(peer) && peer.standing.loss().is_none())?;
         let (epoch, since) = peer.epoch?;
-        
-// A set that skips the initial quarantine has no earlier servers.
+
+        // A set that skips the initial quarantine has no earlier servers.
         let is_starting = self.is_founder() || peer.standing.is_waived();
         // A later incarnation on the other members refutes a seal that is left on the disk.
         let is_withdrawn = peer.disk.withdrawn == Some(peer.vector.own);
         if is_starting || self.has_current_incarnations(peer) && !is_withdrawn {
             return None;
         }
-        
-let (mut vector, mut due) = (self.incarnations.clone(), since);
+
+        let (mut vector, mut due) = (self.incarnations.clone(), since);
         if peer.lacks_incarnation() || is_withdrawn {
             vector.raise(&peer.name, vector.of(&peer.name).next(epoch));
             // The delay lets the rounds that counted the lost data finish, which the announcement would void. It also

@@ -3,7 +3,6 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-
 use super::peer::KnownPrimary;
 use super::{Members, Membership, Name};
 use crate::lock::Moment;
@@ -31,7 +30,8 @@ impl Membership {
         if self.peers.iter().any(|peer| peer.is_reached.is_none()) {
             return Err(NoFreshStart::Unreached);
         }
-        let (previous, needed) = (self.newest_or_configured(), self.quorum().needed());
+        let previous = self.newest_or_configured();
+        let needed = self.quorum().needed();
         let here = || self.peers.iter().filter(|peer| peer.is_reachable_and_read());
         let is_kept_out = |peer: &KnownPrimary| {
             previous.is_newcomer(&peer.name)
@@ -46,7 +46,8 @@ impl Membership {
     /// Plans a restart of the set. The members stay the same if a quorum of them is reachable; otherwise the reachable
     /// primaries become the members.
     pub(super) fn restart_plan(&self) -> Result<FreshStart, NoFreshStart> {
-        let (previous, needed) = (self.newest_or_configured(), self.quorum().needed());
+        let previous = self.newest_or_configured();
+        let needed = self.quorum().needed();
         let here: BTreeSet<&Name> =
             self.peers.iter().filter(|peer| peer.is_reachable_and_read()).map(|peer| &peer.name).collect();
 
@@ -67,4 +68,3 @@ impl Membership {
         self.recompute(now);
     }
 }
-

@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::time::Duration;
 
-
 use super::peer::KnownPrimary;
 use super::{Incarnations, Members, Membership};
 use crate::lock::{Moment, NodeId};
@@ -85,7 +84,8 @@ impl Membership {
     }
 
     pub(super) fn set_current(&mut self, members: Members) -> &mut Generation {
-        let (vouched_at, generation) = (self.quorum_seen_at(), members.generation());
+        let vouched_at = self.quorum_seen_at();
+        let generation = members.generation();
         let previous_size =
             self.newest.as_ref().and_then(|previous| match generation - previous.members.generation() {
                 0 => previous.previous_size,
@@ -210,4 +210,3 @@ impl Generation {
         previous.div_ceil(2)
     }
 }
-

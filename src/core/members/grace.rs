@@ -59,64 +59,74 @@ impl Membership {
         if marker.set == self.rules.set && peer.shows(None) && peer.carried().is_some() {
             peer.server.has_had_grace = peer.run.as_ref() == Some(&marker.run);
             self.stored_max_ttl = self.stored_max_ttl.max(Some(marker.max_ttl));
-            (self.has_seen_sound, self.has_changed) = (true, true);
+            self.has_seen_sound = true;
+            self.has_changed = true;
         }
     }
 
     /// Records that a renewal which could reclaim its lock has found no quorum.
-pub fn want_grace(&mut self) {
-for peer in &mut self.peers {
-self.has_changed |= peer.standing.quarantine().is_some_and(|it| !it.wants_grace);
-peer.apply(Event::GraceWanted);
-}
-}
+    pub fn want_grace(&mut self) {
+        for peer in &mut self.peers {
+            self.has_changed |= peer.standing.quarantine().is_some_and(|it| !it.wants_grace);
+            peer.apply(Event::GraceWanted);
+        }
+    }
 
     /// Whether members have lost their data, and the others that answer can neither grant a lock nor refill them.
-pub(super) fn has_lost_majority(&self) -> bool {
-let Some(members) = self.newest() else { return false };
+    pub(super) fn has_lost_majority(&self) -> bool {
+        let Some(members) = self.newest() else { return false };
 
-// Members that are only unreachable may return with their records.
-if !self.members().any(|peer| peer.standing.is_recovering()) { return false; }
+        // Members that are only unreachable may return with their records.
+        if !self.members().any(|peer| peer.standing.is_recovering()) {
+            return false;
+        }
 
-let unusable = self.members().filter(|peer| peer.standing.is_recovering() || peer.is_reached == Some(false));
-let usable = members.names().len() - unusable.count();
-let can_grant = usable >= self.quorum().needed();
-let can_refill = usable >= sources_needed(members);
-!can_grant && !can_refill
-}
+        let unusable = self.members().filter(|peer| peer.standing.is_recovering() || peer.is_reached == Some(false));
+        let usable = members.names().len() - unusable.count();
+        let can_grant = usable >= self.quorum().needed();
+        let can_refill = usable >= sources_needed(members);
+        !can_grant && !can_refill
+    }
 
     /// Returns the write that begins the primary's grace period, and when it is due.
-pub(super) fn grace_write(&self, peer: &KnownPrimary, found: &Marks, now: Moment) -> Option<(Marks, Moment)> {
-let (Standing::Quarantined(quarantine) | Standing::Intact(quarantine)) = peer.standing else { return None };
+    pub(super) fn grace_write(&self, peer: &KnownPrimary, found: &Marks, now: Moment) -> Option<(Marks, Moment)> {
+        let (Standing::Quarantined(quarantine) | Standing::Intact(quarantine)) = peer.standing else { return None };
 
-let is_needed = quarantine.wants_grace && self.has_lost_majority() && !self.is_restoring(now);
-if !is_needed || !self.is_only_granter() || peer.is_exposed() { return None; }
+        let is_needed = quarantine.wants_grace && self.has_lost_majority() && !self.is_restoring(now);
+        if !is_needed || !self.is_only_granter() || peer.is_exposed() {
+            return None;
+        }
 
-let due = now.after(self.lost_votes_end(peer)?.saturating_sub(peer.waited(now)));
-let marker = Marker { is_in_grace: true, ..peer.marker()?.clone() };
-Some((Marks { marker: Some(marker.encode()), ..found.clone() }, due))
-}
+        let due = now.after(self.lost_votes_end(peer)?.saturating_sub(peer.waited(now)));
+        let marker = Marker { is_in_grace: true, ..peer.marker()?.clone() };
+        Some((Marks { marker: Some(marker.encode()), ..found.clone() }, due))
+    }
 
-/// Whether no other list of members can grant a lock.
-fn is_only_granter(&self) -> bool {
-let is_settled = self.newest.as_ref().is_some_and(|newest| newest.is_settled);
-self.rival.is_none() && (is_settled || self.previous_blocked_for(Duration::ZERO).is_some())
-}
+    /// Whether no other list of members can grant a lock.
+    fn is_only_granter(&self) -> bool {
+        let is_settled = self.newest.as_ref().is_some_and(|newest| newest.is_settled);
+        self.rival.is_none() && (is_settled || self.previous_blocked_for(Duration::ZERO).is_some())
+    }
 
-/// Returns how long after the primary's loss no round counts a vote that it has lost. `None` if there is no bound.
-fn lost_votes_end(&self, peer: &KnownPrimary) -> Option<Duration> {
-let total = self.newest()?.names().len();
-let knows = |it: &KnownPrimary| it.standing.loss().is_none() && self.knows_all_losses(it);
-let knowing = self.members().filter(|it| knows(it)).count();
+    /// Returns how long after the primary's loss no round counts a vote that it has lost. `None` if there is no bound.
+    fn lost_votes_end(&self, peer: &KnownPrimary) -> Option<Duration> {
+        let total = self.newest()?.names().len();
+        let knows = |it: &KnownPrimary| it.standing.loss().is_none() && self.knows_all_losses(it);
+        let knowing = self.members().filter(|it| knows(it)).count();
 
-// A member that knows of the losses can form no quorum with a replaced server.
-if knowing == total { return Some(self.bounds().grace_delay()); }
+        // A member that knows of the losses can form no quorum with a replaced server.
+        if knowing == total {
+            return Some(self.bounds().grace_delay());
+        }
 
-// One that is away can, so a replaced server must have stopped voting.
-let may_go_on_voting = self.members().any(|it| it.server.has_unfenced_predecessor && it.standing.is_recovering());
-if may_go_on_voting || knowing <= total / 2 || !knows(peer) { return None; }
-Some(self.bounds().grace_delay() + self.rules.confirmation)
-}
+        // One that is away can, so a replaced server must have stopped voting.
+        let may_go_on_voting =
+            self.members().any(|it| it.server.has_unfenced_predecessor && it.standing.is_recovering());
+        if may_go_on_voting || knowing <= total / 2 || !knows(peer) {
+            return None;
+        }
+        Some(self.bounds().grace_delay() + self.rules.confirmation)
+    }
 }
 
 impl KnownPrimary {
@@ -127,5 +137,8 @@ impl KnownPrimary {
     }
 
     /// Records that a write of its marker begins, which renews that of a grace period.
-pub(super) fn begin_write(&mut self, now: Moment) { self.is_busy = true; self.apply(Event::MarkerWritten(now)); }
+    pub(super) fn begin_write(&mut self, now: Moment) {
+        self.is_busy = true;
+        self.apply(Event::MarkerWritten(now));
+    }
 }

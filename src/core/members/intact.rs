@@ -45,7 +45,8 @@ impl Membership {
     pub fn observe_disk(&mut self, node: NodeId, reading: &DiskReading, clock: ClockReading) {
         let peer = &mut self.peers[node.index()];
         if reading.has_stranded_seal() && peer.run.as_ref() == Some(&reading.marker.run) {
-            (peer.disk.withdrawn, self.has_changed) = (Some(peer.vector.own), true);
+            peer.disk.withdrawn = Some(peer.vector.own);
+            self.has_changed = true;
         }
         // The seal of a member that has just become sound would make its quarantine look like a trusted restart.
         if reading.marker.state == MarkerState::Forgot || !peer.standing.is_recovering() {
@@ -57,18 +58,26 @@ impl Membership {
     }
 
     /// Records a read of the seal on the server `run`. A handshake must report it together with its first probe.
-pub fn observe_seal(&mut self, node: NodeId, run: &str, seal: Option<Seal>, clock: ClockReading) {
-let peer = &mut self.peers[node.index()];
-if peer.run.as_deref() != Some(run) || peer.disk.asked > Some(clock.asked) { return; }
+    pub fn observe_seal(&mut self, node: NodeId, run: &str, seal: Option<Seal>, clock: ClockReading) {
+        let peer = &mut self.peers[node.index()];
+        if peer.run.as_deref() != Some(run) || peer.disk.asked > Some(clock.asked) {
+            return;
+        }
 
-let is_news = peer.disk.seal.as_ref().map(Seal::body) != seal.as_ref().map(Seal::body);
-peer.store_seal(seal, clock);
+        let is_news = peer.disk.seal.as_ref().map(Seal::body) != seal.as_ref().map(Seal::body);
+        peer.store_seal(seal, clock);
 
-let doubt = peer.doubt_about_seal(clock, self.rules.drift);
-if let Some(doubt) = doubt.filter(|_| self.carries_seal(node)) { self.distrust_disk(node, run, doubt); }
+        let doubt = peer.doubt_about_seal(clock, self.rules.drift);
+        if let Some(doubt) = doubt.filter(|_| self.carries_seal(node)) {
+            self.distrust_disk(node, run, doubt);
+        }
 
-if is_news { self.recompute(clock.answered); } else { self.judge_disks(); }
-}
+        if is_news {
+            self.recompute(clock.answered);
+        } else {
+            self.judge_disks();
+        }
+    }
 
     /// Returns what the proxy with this `id` must do about the primary's seal, or `None` if it must read it again first.
     pub fn seal_step(
@@ -92,11 +101,11 @@ if is_news { self.recompute(clock.answered); } else { self.judge_disks(); }
         let peer = &mut self.peers[node.index()];
         let is_stuck = peer.disk.saves.fail(reading, has_collided);
         if is_stuck && peer.run.as_ref() == Some(&reading.marker.run) && peer.disk.distrust != Distrust::Unsaved {
-            (peer.disk.distrust, self.has_changed) = (Distrust::Unsaved, true);
+            peer.disk.distrust = Distrust::Unsaved;
+            self.has_changed = true;
             if peer.standing.is_voter() {
                 peer.record_loss(QuarantineReason::Untrusted(Distrust::Unsaved));
             }
-            
         }
     }
 
@@ -104,11 +113,12 @@ if is_news { self.recompute(clock.answered); } else { self.judge_disks(); }
     fn distrust_disk(&mut self, node: NodeId, run: &str, why: Distrust) {
         let peer = &mut self.peers[node.index()];
         if peer.run.as_deref() == Some(run) && !peer.disk.is_doubted {
-            (peer.disk.distrust, peer.disk.is_doubted, self.has_changed) = (why, true, true);
+            peer.disk.distrust = why;
+            peer.disk.is_doubted = true;
+            self.has_changed = true;
             if peer.has_valid_seal() {
                 peer.record_loss(QuarantineReason::Untrusted(why));
             }
-            
         }
     }
 
@@ -119,22 +129,26 @@ if is_news { self.recompute(clock.answered); } else { self.judge_disks(); }
     }
 
     /// Like [`end_batch`](Self::end_batch), for a refill. Returns whether the replies are those of a source.
-pub fn end_refill_batch(&mut self, node: NodeId, run: &str, probe: &Observation) -> Result<bool, NoVoteReason> {
-let before = self.peers[node.index()].standing;
-if let counts @ (Ok(()) | Err(NoVoteReason::Unconfirmed)) = self.end_batch(node, run, probe) { return counts.map(|()| true); }
+    pub fn end_refill_batch(&mut self, node: NodeId, run: &str, probe: &Observation) -> Result<bool, NoVoteReason> {
+        let before = self.peers[node.index()].standing;
+        if let counts @ (Ok(()) | Err(NoVoteReason::Unconfirmed)) = self.end_batch(node, run, probe) {
+            return counts.map(|()| true);
+        }
 
-let peer = &self.peers[node.index()];
-let is_current = peer.run.as_deref() == Some(run) && peer.shows(probe.marker.as_ref());
-// Another proxy has just let it resume. Failing here would make the other members begin their waits again.
-let has_resumed = matches!((before, peer.standing), (Standing::Intact(it), Standing::Sound(epoch)) if it.epoch == epoch);
-Ok(is_current && (has_resumed || self.has_all_records(peer)))
-}
+        let peer = &self.peers[node.index()];
+        let is_current = peer.run.as_deref() == Some(run) && peer.shows(probe.marker.as_ref());
+        // Another proxy has just let it resume. Failing here would make the other members begin their waits again.
+        let has_resumed =
+            matches!((before, peer.standing), (Standing::Intact(it), Standing::Sound(epoch)) if it.epoch == epoch);
+        Ok(is_current && (has_resumed || self.has_all_records(peer)))
+    }
 
     pub(super) fn note_sound(&mut self, node: NodeId, clock: ClockReading) {
         let peer = &mut self.peers[node.index()];
         // A classified step is no gain of the next restart. Its own distrust outlasts that restart.
         if matches!(peer.standing, Standing::Sound(_)) && peer.clock.step.is_none() {
-            (peer.disk.last_sound, peer.disk.distrust) = (Some(clock), Distrust::Unsealed);
+            peer.disk.last_sound = Some(clock);
+            peer.disk.distrust = Distrust::Unsealed;
             peer.disk.needed_until = None;
         }
     }
@@ -155,30 +169,32 @@ Ok(is_current && (has_resumed || self.has_all_records(peer)))
                 self.may_be_intact(&self.peers[index]) && self.has_missed_an_incarnation(&self.peers[index]);
             let peer = &mut self.peers[index];
             if is_outdated {
-                (peer.disk.distrust, peer.disk.is_doubted) = (Distrust::Outdated, true);
+                peer.disk.distrust = Distrust::Outdated;
+                peer.disk.is_doubted = true;
             }
-            
-// Another proxy, which lacks this one's knowledge, may have carried the seal over.
+
+            // Another proxy, which lacks this one's knowledge, may have carried the seal over.
             if peer.disk.is_doubted && peer.standing.loss().is_none() && peer.has_valid_seal() {
                 peer.record_loss(QuarantineReason::Untrusted(peer.disk.distrust));
             }
         }
-        
-let has_intact = self.members().any(|peer| self.has_all_records(peer));
+
+        let has_intact = self.members().any(|peer| self.has_all_records(peer));
         self.has_seen_sound |= has_intact;
         if let Some(newest) = &mut self.newest {
-            newest.is_established |= has_intact; }
-self.judge_disks();
-}
+            newest.is_established |= has_intact;
+        }
+        self.judge_disks();
+    }
 
-fn judge_disks(&mut self) {
-for index in 0..self.peers.len() {
-let before = self.peers[index].standing;
-let has_all_records = self.has_all_records(&self.peers[index]);
-self.peers[index].apply(Event::DiskJudged { has_all_records });
-self.has_changed |= self.peers[index].standing != before;
-}
-}
+    fn judge_disks(&mut self) {
+        for index in 0..self.peers.len() {
+            let before = self.peers[index].standing;
+            let has_all_records = self.has_all_records(&self.peers[index]);
+            self.peers[index].apply(Event::DiskJudged { has_all_records });
+            self.has_changed |= self.peers[index].standing != before;
+        }
+    }
 
     /// Whether a member knows an incarnation of `peer` that came after the data that `peer` has loaded.
     fn has_missed_an_incarnation(&self, peer: &KnownPrimary) -> bool {
@@ -186,8 +202,8 @@ self.has_changed |= self.peers[index].standing != before;
         let vectors =
             self.peers.iter().filter(|other| other.carried() == self.newest()).map(|other| &other.vector.entries);
         let mut known = vectors.chain([&self.incarnations]).map(|vector| vector.of(&peer.name));
-        
-match peer.own_marker() {
+
+        match peer.own_marker() {
             // Another proxy may have marked this very restart since it was read. The next reading shows that.
             None if peer.is_busy || !peer.is_reachable_and_read() => false,
             Some(marker) if own.began_with(marker.epoch) => known.any(|other| other != own && !other.precedes(own)),
@@ -213,8 +229,8 @@ impl Membership {
         let Some(members) = self.newest().filter(|_| self.rules.trusts_disk && self.lacks_sound_sources(now)) else {
             return false;
         };
-        
-let reachable = || self.members().filter(|peer| peer.is_reachable_and_read());
+
+        let reachable = || self.members().filter(|peer| peer.is_reachable_and_read());
         let sources = reachable().filter(|peer| self.is_sound_source(peer, now) || self.may_be_intact(peer));
         let is_coming = |peer: &&KnownPrimary| !peer.disk.is_unrefillable && !peer.standing.takes_reclaims();
         sources.count() > members.names().len() / 2 && reachable().filter(is_coming).count() >= self.quorum().needed()
@@ -257,12 +273,14 @@ let reachable = || self.members().filter(|peer| peer.is_reachable_and_read());
     }
 
     /// Whether the member is intact, or will be once it has been marked and its disk has been checked.
-pub(super) fn may_be_intact(&self, peer: &KnownPrimary) -> bool {
-if !self.rules.trusts_disk || peer.disk.is_doubted || self.rival.is_some() { return false; }
+    pub(super) fn may_be_intact(&self, peer: &KnownPrimary) -> bool {
+        if !self.rules.trusts_disk || peer.disk.is_doubted || self.rival.is_some() {
+            return false;
+        }
 
-let is_member = self.newest().is_some_and(|it| peer.carried() == Some(it) && it.contains(&peer.name));
-is_member && peer.has_restarted_sealed()
-}
+        let is_member = self.newest().is_some_and(|it| peer.carried() == Some(it) && it.contains(&peer.name));
+        is_member && peer.has_restarted_sealed()
+    }
 
     /// Whether an intact member keeps its records. The failure of one member alone never depends on a disk.
     pub(super) fn needs_disk(&self, peer: &KnownPrimary, now: Moment) -> bool {
@@ -287,49 +305,63 @@ impl KnownPrimary {
     }
 
     /// Whether it is quarantined under a marker that its seal vouches for.
-fn has_valid_seal(&self) -> bool { self.standing.is_recovering() && self.is_vouched_for() }
+    fn has_valid_seal(&self) -> bool {
+        self.standing.is_recovering() && self.is_vouched_for()
+    }
 
-fn is_vouched_for(&self) -> bool {
-let (Some(seal), Some(marker)) = (&self.disk.seal, self.marker()) else { return false };
-seal.vouches_for(marker)
-}
+    fn is_vouched_for(&self) -> bool {
+        let (Some(seal), Some(marker)) = (&self.disk.seal, self.marker()) else { return false };
+        seal.vouches_for(marker)
+    }
 
-/// Whether it has loaded a seal for its data, and has lost nothing since.
-fn has_restarted_sealed(&self) -> bool {
-let (Some(seal), Some(marker)) = (&self.disk.seal, self.marker()) else { return false };
-let is_loaded = self.run.as_ref() != Some(&seal.run) && !matches!(seal.state, SealState::Void(_));
+    /// Whether it has loaded a seal for its data, and has lost nothing since.
+    fn has_restarted_sealed(&self) -> bool {
+        let (Some(seal), Some(marker)) = (&self.disk.seal, self.marker()) else { return false };
+        let is_loaded = self.run.as_ref() != Some(&seal.run) && !matches!(seal.state, SealState::Void(_));
 
-match self.standing {
-Standing::Unmarked(None) | Standing::Superseded(_, None) => is_loaded && self.is_vouched_for() && !marker.is_in_grace,
-Standing::Unmarked(_) | Standing::Superseded(..) | Standing::Damaged(..) | Standing::Sound(_) => false,
-// The seal may have been carried over since it was read.
-_ if is_loaded => self.disk.asked < self.epoch.map(|(_, since)| since),
-_ => self.is_vouched_for(),
-}
-}
+        match self.standing {
+            Standing::Unmarked(None) | Standing::Superseded(_, None) => {
+                is_loaded && self.is_vouched_for() && !marker.is_in_grace
+            }
+            Standing::Unmarked(_) | Standing::Superseded(..) | Standing::Damaged(..) | Standing::Sound(_) => false,
+            // The seal may have been carried over since it was read.
+            _ if is_loaded => self.disk.asked < self.epoch.map(|(_, since)| since),
+            _ => self.is_vouched_for(),
+        }
+    }
 
-fn store_seal(&mut self, seal: Option<Seal>, clock: ClockReading) {
-let is_sound = self.memory(clock.answered) == Memory::Sound;
-if is_sound && let Some(seal) = &seal { self.disk.stamp_ms = seal.stamp_ms; }
-if self.shows(None) { self.disk.distrust = Distrust::Empty; }
-self.disk.seal = seal;
-self.disk.asked = Some(clock.asked);
+    fn store_seal(&mut self, seal: Option<Seal>, clock: ClockReading) {
+        let is_sound = self.memory(clock.answered) == Memory::Sound;
+        if is_sound && let Some(seal) = &seal {
+            self.disk.stamp_ms = seal.stamp_ms;
+        }
+        if self.shows(None) {
+            self.disk.distrust = Distrust::Empty;
+        }
+        self.disk.seal = seal;
+        self.disk.asked = Some(clock.asked);
 
-// A doubt has served its purpose once the seal no longer vouches for the marker.
-let is_current = self.standing.phase().is_some() && self.epoch.is_some_and(|(_, since)| since <= clock.asked);
-let is_refuted = is_current && !self.is_vouched_for();
-if self.standing.loss().is_none() && (is_sound || is_refuted) { self.disk.is_doubted = false; }
-}
+        // A doubt has served its purpose once the seal no longer vouches for the marker.
+        let is_current = self.standing.phase().is_some() && self.epoch.is_some_and(|(_, since)| since <= clock.asked);
+        let is_refuted = is_current && !self.is_vouched_for();
+        if self.standing.loss().is_none() && (is_sound || is_refuted) {
+            self.disk.is_doubted = false;
+        }
+    }
 
-/// Compares the seal and the clock with what this proxy saw before the restart.
-fn doubt_about_seal(&self, clock: ClockReading, drift: Drift) -> Option<Distrust> {
-let seal = self.disk.seal.as_ref()?;
-if self.reason == QuarantineReason::FailedOver { return Some(Distrust::Replaced); }
+    /// Compares the seal and the clock with what this proxy saw before the restart.
+    fn doubt_about_seal(&self, clock: ClockReading, drift: Drift) -> Option<Distrust> {
+        let seal = self.disk.seal.as_ref()?;
+        if self.reason == QuarantineReason::FailedOver {
+            return Some(Distrust::Replaced);
+        }
 
-let before = self.disk.last_sound?;
-if clock.gain_since(before, drift) > CLOCK_GAIN { return Some(Distrust::ClockGained); }
+        let before = self.disk.last_sound?;
+        if clock.gain_since(before, drift) > CLOCK_GAIN {
+            return Some(Distrust::ClockGained);
+        }
 
-let expected_ms = self.disk.stamp_ms.max((before.micros / 1_000).saturating_sub(SEAL_LAPSE_MS));
-(seal.stamp_ms < expected_ms).then_some(Distrust::Outdated)
-}
+        let expected_ms = self.disk.stamp_ms.max((before.micros / 1_000).saturating_sub(SEAL_LAPSE_MS));
+        (seal.stamp_ms < expected_ms).then_some(Distrust::Outdated)
+    }
 }

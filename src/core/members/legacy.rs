@@ -6,8 +6,8 @@
 
 use core::time::Duration;
 
-use super::peer::KnownPrimary;
 use super::Membership;
+use super::peer::KnownPrimary;
 use crate::limits::{RECHECK_DELAY, REFILL_LEGACY_WAIT};
 use crate::lock::Moment;
 

@@ -91,7 +91,7 @@ impl KnownPrimary {
             observation: None,
             epoch: None,
             voted_at: None,
-            
+
             reason: QuarantineReason::Restarted,
             server: KnownServer::default(),
             clock: KnownClock::new(drift),
@@ -105,53 +105,65 @@ impl KnownPrimary {
         }
     }
 
-
     /// Updates what is known about the primary from one read of its clock, marker and membership record. Returns
     /// whether anything new was learned.
     ///
     /// If the marker differs from the known one but may be older, only the clock reading is used. `belongs_to_set` says
     /// whether a marker belongs to this set, given the primary's name and the membership record that it stores.
-pub(super) fn observe(&mut self, probe: &Observation, belongs_to_set: impl Fn(&Name, &Marker, Option<&Members>) -> bool) -> bool {
-let epoch = self.epoch;
-let has_returned = self.is_reached.replace(true) != Some(true);
-self.is_busy = false;
+    pub(super) fn observe(
+        &mut self,
+        probe: &Observation,
+        belongs_to_set: impl Fn(&Name, &Marker, Option<&Members>) -> bool,
+    ) -> bool {
+        let epoch = self.epoch;
+        let has_returned = self.is_reached.replace(true) != Some(true);
+        self.is_busy = false;
 
-let is_known = self.shows(probe.marker.as_ref()) && !self.is_foreign();
-let has_new_marker = !is_known && self.observation.as_ref().is_none_or(|it| probe.clock.asked >= it.answered);
-if has_new_marker { self.store_marker(probe, belongs_to_set); }
+        let is_known = self.shows(probe.marker.as_ref()) && !self.is_foreign();
+        let has_new_marker = !is_known && self.observation.as_ref().is_none_or(|it| probe.clock.asked >= it.answered);
+        if has_new_marker {
+            self.store_marker(probe, belongs_to_set);
+        }
 
-let has_new_keys = self.store_other_keys(probe) || has_new_marker;
-if has_new_keys { self.next_write_at = None; }
+        let has_new_keys = self.store_other_keys(probe) || has_new_marker;
+        if has_new_keys {
+            self.next_write_at = None;
+        }
 
-// Only a new `forgot` marker accounts for the step. Any other new marker may predate it.
-let is_marked_since = self.epoch != epoch && self.marker().is_some_and(|new| new.state == MarkerState::Forgot);
-let has_stepped = self.clock.observe(probe.clock, is_marked_since);
-has_returned || has_new_keys || has_stepped
-}
+        // Only a new `forgot` marker accounts for the step. Any other new marker may predate it.
+        let is_marked_since = self.epoch != epoch && self.marker().is_some_and(|new| new.state == MarkerState::Forgot);
+        let has_stepped = self.clock.observe(probe.clock, is_marked_since);
+        has_returned || has_new_keys || has_stepped
+    }
 
-/// Stores the membership record and the crash vector, if they go with the known marker. Returns whether either is new.
-fn store_other_keys(&mut self, probe: &Observation) -> bool {
-let ClockReading { asked, answered, .. } = probe.clock;
-let Some(observation) = self.observation.as_mut().filter(|it| it.value == probe.marker && !it.is_foreign) else { return false };
-observation.asked = observation.asked.max(asked);
-observation.answered = observation.answered.max(answered);
+    /// Stores the membership record and the crash vector, if they go with the known marker. Returns whether either is new.
+    fn store_other_keys(&mut self, probe: &Observation) -> bool {
+        let ClockReading { asked, answered, .. } = probe.clock;
+        let Some(observation) = self.observation.as_mut().filter(|it| it.value == probe.marker && !it.is_foreign)
+        else {
+            return false;
+        };
+        observation.asked = observation.asked.max(asked);
+        observation.answered = observation.answered.max(answered);
 
-let differs = |value: &&Option<Bytes>| observation.record.as_ref().is_none_or(|kept| kept.value != **value);
-let new_record = probe.record.as_ref().filter(differs);
-if let Some(value) = new_record {
-let parsed = value.as_deref().and_then(Members::parse_kept);
-observation.record = Some(StoredRecord { value: owned(value.as_ref()), parsed, since: answered });
-}
+        let differs = |value: &&Option<Bytes>| observation.record.as_ref().is_none_or(|kept| kept.value != **value);
+        let new_record = probe.record.as_ref().filter(differs);
+        if let Some(value) = new_record {
+            let parsed = value.as_deref().and_then(Members::parse_kept);
+            observation.record = Some(StoredRecord { value: owned(value.as_ref()), parsed, since: answered });
+        }
 
-let has_new_vector = self.vector.value != probe.incarnations;
-if has_new_vector {
-self.vector.value = owned(probe.incarnations.as_ref());
-self.vector.entries = probe.incarnations.as_deref().and_then(Incarnations::parse).unwrap_or_default();
-if let Some(checkpoint) = probe.incarnations.as_deref().and_then(Checkpoint::parse) { self.vector.checkpoint = Some((checkpoint, answered)); }
-}
+        let has_new_vector = self.vector.value != probe.incarnations;
+        if has_new_vector {
+            self.vector.value = owned(probe.incarnations.as_ref());
+            self.vector.entries = probe.incarnations.as_deref().and_then(Incarnations::parse).unwrap_or_default();
+            if let Some(checkpoint) = probe.incarnations.as_deref().and_then(Checkpoint::parse) {
+                self.vector.checkpoint = Some((checkpoint, answered));
+            }
+        }
 
-new_record.is_some() || has_new_vector
-}
+        new_record.is_some() || has_new_vector
+    }
 
     /// Stores a marker that differs from the known one, and notes any loss that it shows.
     fn store_marker(&mut self, probe: &Observation, belongs_to_set: impl Fn(&Name, &Marker, Option<&Members>) -> bool) {
@@ -161,15 +173,15 @@ new_record.is_some() || has_new_vector
         let stored_members = read.as_ref().map_or(self.carried(), Option::as_ref);
         let is_foreign = probe.marker.is_some()
             && !marker.as_ref().is_some_and(|marker| belongs_to_set(&self.name, marker, stored_members));
-        
-let unrecorded = match &marker {
-_ if is_foreign => self.standing.loss(),
-Some(marker) => self.read_marker(marker, probe),
-None => self.read_missing_marker(),
-};
-self.was_blank.get_or_insert(probe.marker.is_none() && !matches!(probe.record, Some(Some(_))));
-        
-let (mut first, mut record) = (answered, None);
+
+        let unrecorded = match &marker {
+            _ if is_foreign => self.standing.loss(),
+            Some(marker) => self.read_marker(marker, probe),
+            None => self.read_missing_marker(),
+        };
+        self.was_blank.get_or_insert(probe.marker.is_none() && !matches!(probe.record, Some(Some(_))));
+
+        let (mut first, mut record) = (answered, None);
         if let Some(MarkerObservation { marker: Some(previous), first: since, record: kept, .. }) =
             self.observation.take()
             && let Some(marker) = marker.as_ref().filter(|_| !is_foreign)
@@ -178,29 +190,27 @@ let (mut first, mut record) = (answered, None);
             // The script that changes a record also writes a new epoch, so the same epoch implies the same record.
             record = kept.filter(|_| (marker.epoch, &marker.run) == (previous.epoch, &previous.run));
         }
-        
-let value = owned(probe.marker.as_ref());
+
+        let value = owned(probe.marker.as_ref());
         self.observation = Some(MarkerObservation { value, marker, is_foreign, first, asked, answered, record });
-self.apply(Event::Marked { phase: self.written_phase(), unrecorded });
+        self.apply(Event::Marked { phase: self.written_phase(), unrecorded });
     }
 
-
-
     /// Whether the batch that ends with `probe` ran under one marker: it was known before the batch was sent, and still is there.
-pub(super) fn has_kept_marker_through(&self, probe: &Observation) -> bool {
-self.observation.as_ref().is_some_and(|it| it.value == probe.marker && probe.clock.asked >= it.first)
-}
+    pub(super) fn has_kept_marker_through(&self, probe: &Observation) -> bool {
+        self.observation.as_ref().is_some_and(|it| it.value == probe.marker && probe.clock.asked >= it.first)
+    }
 
-/// Whether its next epoch belongs to the recovery from a loss that has been counted already.
-pub(super) fn expects_new_epoch(&self) -> bool {
-match self.standing {
-Standing::Intact(_) | Standing::Grace(..) | Standing::Damaged(_, Phase::Grace(_)) => true,
-Standing::Damaged(loss, _) if loss.reason == QuarantineReason::Intact => true,
-_ => self.is_half_marked(),
-}
-}
+    /// Whether its next epoch belongs to the recovery from a loss that has been counted already.
+    pub(super) fn expects_new_epoch(&self) -> bool {
+        match self.standing {
+            Standing::Intact(_) | Standing::Grace(..) | Standing::Damaged(_, Phase::Grace(_)) => true,
+            Standing::Damaged(loss, _) if loss.reason == QuarantineReason::Intact => true,
+            _ => self.is_half_marked(),
+        }
+    }
 
-/// Whether the latest probe found exactly this marker.
+    /// Whether the latest probe found exactly this marker.
     pub(super) fn shows(&self, value: Option<&Bytes>) -> bool {
         self.observation.as_ref().is_some_and(|observation| observation.value.as_ref() == value)
     }
@@ -219,24 +229,26 @@ _ => self.is_half_marked(),
         self.marker().filter(|marker| self.run.as_ref() == Some(&marker.run) && !self.has_tainted_marker())
     }
 
-/// Returns the marker if it describes the member's current data.
-pub(super) fn own_marker(&self) -> Option<&Marker> { self.standing.phase().and(self.marker()) }
+    /// Returns the marker if it describes the member's current data.
+    pub(super) fn own_marker(&self) -> Option<&Marker> {
+        self.standing.phase().and(self.marker())
+    }
 
-/// Returns what the marker shows, if it was written to this server process.
-pub(super) fn written_phase(&self) -> Option<Phase> { self.marker().filter(|marker| self.run.as_ref() == Some(&marker.run)).map(Phase::of) }
-
-
+    /// Returns what the marker shows, if it was written to this server process.
+    pub(super) fn written_phase(&self) -> Option<Phase> {
+        self.marker().filter(|marker| self.run.as_ref() == Some(&marker.run)).map(Phase::of)
+    }
 
     /// Whether it may have voted. A snapshot from a quarantine does not show what came afterwards, but a new set has had
     /// only one incarnation of each member.
-pub(super) fn shows_earlier_use(&self) -> bool {
-let is_past_first_wait = self.marker().is_some() && !matches!(self.written_phase(), Some(Phase::Quarantined(_)));
+    pub(super) fn shows_earlier_use(&self) -> bool {
+        let is_past_first_wait =
+            self.marker().is_some() && !matches!(self.written_phase(), Some(Phase::Quarantined(_)));
 
-let is_first_generation = self.carried().is_some_and(|members| members.generation() == 1);
-let has_lost_data = Incarnation::ORIGINAL.next(Epoch(0)).precedes(self.vector.entries.of(&self.name));
-is_past_first_wait || is_first_generation && has_lost_data
-}
-
+        let is_first_generation = self.carried().is_some_and(|members| members.generation() == 1);
+        let has_lost_data = Incarnation::ORIGINAL.next(Epoch(0)).precedes(self.vector.entries.of(&self.name));
+        is_past_first_wait || is_first_generation && has_lost_data
+    }
 
     /// Whether the primary is marked `forgot`, and has not been given a membership record since.
     pub(super) fn is_half_marked(&self) -> bool {
@@ -272,14 +284,16 @@ is_past_first_wait || is_first_generation && has_lost_data
     }
 
     /// Likewise, but only beside its [own marker](Self::own_marker).
-pub(super) fn held(&self) -> Option<&Members> { self.standing.phase().and(self.carried()) }
+    pub(super) fn held(&self) -> Option<&Members> {
+        self.standing.phase().and(self.carried())
+    }
 
     /// Its name in a record that was written to this process. A copied record would show that of the server that it came
     /// from. A tainted marker suffices, since this proxy can replace it only on a member that it has identified.
-pub(super) fn shown_name(&self) -> Option<&Name> {
-let is_own = self.written_phase().is_some() && self.standing.superseded().is_none();
-self.recorded_name().filter(|_| is_own)
-}
+    pub(super) fn shown_name(&self) -> Option<&Name> {
+        let is_own = self.written_phase().is_some() && self.standing.superseded().is_none();
+        self.recorded_name().filter(|_| is_own)
+    }
 
     pub(super) fn recorded_name(&self) -> Option<&Name> {
         Some(&self.record()?.parsed.as_ref()?.1)

@@ -113,7 +113,9 @@ impl Members {
         let mut words = core::str::from_utf8(value).ok()?.split(' ');
         let is_known_version = words.next()? == VERSION;
         let generation = words.next()?.parse().ok().filter(|generation| *generation > 0)?;
-        let (mut names, mut newcomer, mut own) = (Vec::new(), None, None);
+        let mut names = Vec::new();
+        let mut newcomer = None;
+        let mut own = None;
         for word in words {
             let bare = word.strip_prefix(NEWCOMER).unwrap_or(word);
             let name = Name::new(bare.strip_prefix(OWN).unwrap_or(bare))?;
@@ -186,7 +188,8 @@ impl Members {
     /// Returns the next generation, or `None` if the name to add is already a member, the name to remove is not, no
     /// current member would remain, or there would be too many.
     pub fn after(&self, change: &MemberChange) -> Option<Self> {
-        let (coming, going) = (change.coming(), change.going());
+        let coming = change.coming();
+        let going = change.going();
         let stays = |name: &&Name| Some(*name) != going;
         let is_possible = going.is_none_or(|name| self.contains(name)) && self.names.iter().any(|name| stays(&name));
         let names = self.names.iter().filter(stays).chain(coming).cloned().collect();

@@ -49,7 +49,9 @@ impl Membership {
     /// There is none while a step of any primary's clock is unexplained, since the faulty clock may be the proxy's own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
         let peer = &self.peers[node.index()];
-if peer.is_exposed() { return None; }
+        if peer.is_exposed() {
+            return None;
+        }
 
         match peer.standing {
             Standing::Intact(_) if self.needs_disk(peer, now) => self.order(node, RefillKind::Resume, now),
@@ -83,17 +85,18 @@ if peer.is_exposed() { return None; }
     }
 
     fn order(&self, node: NodeId, kind: RefillKind, now: Moment) -> Option<RefillOrder> {
-        let (peer, newest) = (&self.peers[node.index()], self.newest.as_ref()?);
+        let peer = &self.peers[node.index()];
+        let newest = self.newest.as_ref()?;
         let waits = self.member_standing(peer, now).quarantine().is_some() && self.knows_all_losses(peer);
         if !waits || self.peers.iter().any(|peer| peer.distrusts_clock(now)) {
             return None;
         }
-        
-let (members, sources) = (newest.members.clone(), self.sources(node, kind == RefillKind::Resume, now));
+
+        let (members, sources) = (newest.members.clone(), self.sources(node, kind == RefillKind::Resume, now));
         let needed =
             if kind == RefillKind::Resume { members.names().len() / 2 + 1 } else { self.needed_for_copy(newest, now) };
-        
-let (marker, since) = (peer.marker()?.clone(), peer.record()?.since);
+
+        let (marker, since) = (peer.marker()?.clone(), peer.record()?.since);
         Some(RefillOrder { kind, marker, since, members, quarantine: self.quarantine(), sources, needed })
     }
 
@@ -105,17 +108,21 @@ let (marker, since) = (peer.marker()?.clone(), peer.record()?.since);
         sources_needed(&newest.members).max(for_previous)
     }
 
-fn sources(&self, target: NodeId, includes_intact: bool, now: Moment) -> Vec<(NodeId, Marker)> {
-let members = self.newest().into_iter().flat_map(Members::names).filter_map(|name| self.node_of(name));
-let sources = members.filter(|node| self.is_source(*node, target, includes_intact, now));
-sources.filter_map(|node| Some((node, self.peers[node.index()].marker()?.clone()))).collect()
-}
+    fn sources(&self, target: NodeId, includes_intact: bool, now: Moment) -> Vec<(NodeId, Marker)> {
+        let members = self.newest().into_iter().flat_map(Members::names).filter_map(|name| self.node_of(name));
+        let sources = members.filter(|node| self.is_source(*node, target, includes_intact, now));
+        sources.filter_map(|node| Some((node, self.peers[node.index()].marker()?.clone()))).collect()
+    }
 
-/// A source has all its records, and has stored the target's incarnation, so that its later votes void the lost ones.
-fn is_source(&self, node: NodeId, target: NodeId, includes_intact: bool, now: Moment) -> bool {
-let peer = &self.peers[node.index()];
-let has_records = match self.member_standing(peer, now) { Standing::Sound(_) => true, Standing::Intact(_) => includes_intact, _ => false };
+    /// A source has all its records, and has stored the target's incarnation, so that its later votes void the lost ones.
+    fn is_source(&self, node: NodeId, target: NodeId, includes_intact: bool, now: Moment) -> bool {
+        let peer = &self.peers[node.index()];
+        let has_records = match self.member_standing(peer, now) {
+            Standing::Sound(_) => true,
+            Standing::Intact(_) => includes_intact,
+            _ => false,
+        };
 
-has_records && peer.is_reachable_and_read() && self.has_stored(node, &self.peers[target.index()])
-}
+        has_records && peer.is_reachable_and_read() && self.has_stored(node, &self.peers[target.index()])
+    }
 }

@@ -61,7 +61,9 @@ impl Seal {
 
     fn parse_known(value: &str) -> Option<Self> {
         let mut words = value.strip_prefix("1 ")?.split(' ');
-        let (run, epoch, state) = (words.next()?.into(), epoch(words.next()?), words.next()?);
+        let run = words.next()?.into();
+        let epoch = epoch(words.next()?);
+        let state = words.next()?;
         let state = match state.split_once(':').unwrap_or((state, "")) {
             ("log", "") => SealState::Log,
             ("saved", id) => SealState::Saved(id.into()),

@@ -3,9 +3,9 @@
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use super::clock_doubts::Doubt;
 use super::peer::KnownPrimary;
 use super::standing::Event;
-use super::clock_doubts::Doubt;
 use super::{Membership, QuarantineReason};
 use crate::lock::{Moment, NodeId};
 
@@ -87,28 +87,32 @@ impl Membership {
 
 impl KnownPrimary {
     /// Records that the server with this run id answers at the primary's address.
-pub(super) fn meet(&mut self, run: &str) {
-if self.run.as_deref() == Some(run) { return; }
+    pub(super) fn meet(&mut self, run: &str) {
+        if self.run.as_deref() == Some(run) {
+            return;
+        }
 
-let previous = self.run.replace(run.into());
-self.observation = None;
-self.reason = self.server.next_reason.take().unwrap_or(QuarantineReason::Restarted);
-self.server.failbacks = 0;
-self.server.has_had_grace = false;
+        let previous = self.run.replace(run.into());
+        self.observation = None;
+        self.reason = self.server.next_reason.take().unwrap_or(QuarantineReason::Restarted);
+        self.server.failbacks = 0;
+        self.server.has_had_grace = false;
 
-let own_loss = self.server.loss_elsewhere.take_if(|(server, _)| server.may_be(run));
-let mut inherited_loss = self.standing.loss();
-if let Some(previous) = previous.filter(|previous| process_of(previous) != process_of(run)) {
-self.clock.watch.reset();
-self.clock.doubt.iter_mut().for_each(Doubt::make_irrefutable);
-// A tainted marker stays with its server.
-if let Some(loss) = inherited_loss.take_if(|loss| loss.taints_marker()) {
-self.reason = loss.reason;
-self.server.loss_elsewhere = Some((ServerId::Run(previous), loss.reason));
-}
-}
+        let own_loss = self.server.loss_elsewhere.take_if(|(server, _)| server.may_be(run));
+        let mut inherited_loss = self.standing.loss();
+        if let Some(previous) = previous.filter(|previous| process_of(previous) != process_of(run)) {
+            self.clock.watch.reset();
+            self.clock.doubt.iter_mut().for_each(Doubt::make_irrefutable);
+            // A tainted marker stays with its server.
+            if let Some(loss) = inherited_loss.take_if(|loss| loss.taints_marker()) {
+                self.reason = loss.reason;
+                self.server.loss_elsewhere = Some((ServerId::Run(previous), loss.reason));
+            }
+        }
 
-self.apply(Event::NewServer(inherited_loss));
-if let Some((_, reason)) = own_loss { self.record_loss(reason); }
-}
+        self.apply(Event::NewServer(inherited_loss));
+        if let Some((_, reason)) = own_loss {
+            self.record_loss(reason);
+        }
+    }
 }

@@ -50,14 +50,19 @@ pub(super) enum Event {
     /// Another server answers at the primary's address, to which this loss still applies.
     NewServer(Option<Loss>),
     /// The marker has changed. It has a `phase` if it was written to this server process.
-    Marked { phase: Option<Phase>, unrecorded: Option<Loss> },
+    Marked {
+        phase: Option<Phase>,
+        unrecorded: Option<Loss>,
+    },
     Lost(Loss),
     /// A member knows of a later incarnation, or a failback has taken its next step.
     Superseded(Superseded),
     /// Its incarnation is the latest one.
     Current(Option<Phase>),
     /// The evidence on its disk has been weighed.
-    DiskJudged { has_all_records: bool },
+    DiskJudged {
+        has_all_records: bool,
+    },
     Waived,
     GraceWanted,
     MarkerWritten(Moment),

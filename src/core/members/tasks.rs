@@ -46,7 +46,8 @@ impl Membership {
             return MarkerTask::Nothing;
         }
 
-        if let Some(superseded) = peer.standing.superseded().filter(|superseded| *superseded != Superseded::FailingBack) {
+        if let Some(superseded) = peer.standing.superseded().filter(|superseded| *superseded != Superseded::FailingBack)
+        {
             // The reply to the probe closes the connection.
             let must_probe = superseded.must_reconnect(now);
             self.peers[node.index()].is_busy = must_probe;
@@ -206,4 +207,3 @@ impl Membership {
         Marker { total: members.names().len(), needs_record: members.generation() > 1, ..marker }.encode()
     }
 }
-

@@ -1,6 +1,8 @@
 //! Tests of the membership state machine against fake primaries with markers, records and clocks. The tests of data
 //! loss come first, then those of membership.
 
+use alloc::string::ToString;
+
 use super::*;
 use crate::members::NoVoteReason::{MembersChanged, MembersUnknown, Quarantined, Unwitnessed};
 

@@ -5,7 +5,6 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-
 use super::failover::LastVote;
 use super::peer::KnownPrimary;
 use super::standing::Standing;
@@ -153,4 +152,3 @@ impl Membership {
         if follows_removal { quorum.after_removal() } else { quorum }
     }
 }
-

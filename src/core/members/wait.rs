@@ -91,9 +91,10 @@ impl Membership {
         {
             return None;
         }
-        
-let quorum = self.quorum();
-        let (mut lefts, mut is_new) = (Vec::new(), true);
+
+        let quorum = self.quorum();
+        let mut lefts = Vec::new();
+        let mut is_new = true;
         for node in quorum.nodes().filter(|node| self.peers[node.index()].is_reachable_and_read()) {
             match self.votes(node, now) {
                 Ok(()) if self.has_lost_majority() => lefts.push(Duration::ZERO),
@@ -105,8 +106,8 @@ let quorum = self.quorum();
                 Err(_) => {}
             }
         }
-        
-lefts.sort_unstable();
+
+        lefts.sort_unstable();
         let cause = match (is_new, self.rules.at_once) {
             _ if self.has_seen_sound && self.marked_for_grace().next().is_some() => WaitCause::Grace(None),
             (false, _) => WaitCause::DataLoss,
@@ -134,8 +135,8 @@ lefts.sort_unstable();
         if connected.filter(|node| self.votes(*node, now).is_ok()).count() >= quorum.needed() {
             return Err(NoFreshStart::Needless);
         }
-        
-let start = match self.fresh_start(now) {
+
+        let start = match self.fresh_start(now) {
             Err(NoFreshStart::Needless) if self.lacks_a_founding_member() => Some(self.restart_plan()?),
             Err(NoFreshStart::Needless) => None,
             start => Some(start?),
@@ -147,7 +148,8 @@ let start = match self.fresh_start(now) {
     /// Ends the quarantines of the connected primaries. The operator guarantees that no lock is held at `now`.
     pub fn waive(&mut self, waiver: Waiver, now: Moment) {
         for peer in self.peers.iter_mut().filter(|peer| peer.is_reachable_and_read()) {
-            (peer.waived_at, peer.clock.ignored_until) = (Some(now), None);
+            peer.waived_at = Some(now);
+            peer.clock.ignored_until = None;
         }
         match waiver.start {
             Some(start) => self.begin(start, now),
@@ -155,36 +157,36 @@ let start = match self.fresh_start(now) {
         }
     }
 
-/// Binds each primary's pending waiver to the data loss that its marker records, so that it covers no later loss.
-pub(super) fn apply_waivers(&mut self, now: Moment) {
-for index in 0..self.peers.len() {
-let peer = &self.peers[index];
-let Some(waived_at) = peer.waived_at else { continue };
+    /// Binds each primary's pending waiver to the data loss that its marker records, so that it covers no later loss.
+    pub(super) fn apply_waivers(&mut self, now: Moment) {
+        for index in 0..self.peers.len() {
+            let peer = &self.peers[index];
+            let Some(waived_at) = peer.waived_at else { continue };
 
-if self.has_waiver_lapsed(peer, waived_at, now) {
-self.peers[index].waived_at = None;
-} else if self.may_waive(peer) {
-self.peers[index].waived_at = None;
-self.peers[index].apply(Event::Waived);
-}
-}
-}
+            if self.has_waiver_lapsed(peer, waived_at, now) {
+                self.peers[index].waived_at = None;
+            } else if self.may_waive(peer) {
+                self.peers[index].waived_at = None;
+                self.peers[index].apply(Event::Waived);
+            }
+        }
+    }
 
-/// Whether a lock may have been granted with the primary's vote since the operator's statement.
-fn has_waiver_lapsed(&self, peer: &KnownPrimary, waived_at: Moment, now: Moment) -> bool {
-let votes = peer.standing.is_voter() && (self.newest.is_none() || self.holds_newest(peer));
-let predecessor_voted = peer.vector.announcement.is_some_and(|it| it.exposed_until > Some(waived_at));
-votes || predecessor_voted || now.since(waived_at) > WAIVER_TIMEOUT
-}
+    /// Whether a lock may have been granted with the primary's vote since the operator's statement.
+    fn has_waiver_lapsed(&self, peer: &KnownPrimary, waived_at: Moment, now: Moment) -> bool {
+        let votes = peer.standing.is_voter() && (self.newest.is_none() || self.holds_newest(peer));
+        let predecessor_voted = peer.vector.announcement.is_some_and(|it| it.exposed_until > Some(waived_at));
+        votes || predecessor_voted || now.since(waived_at) > WAIVER_TIMEOUT
+    }
 
-/// The loss must be marked and announced first, which keeps a replaced server from voting.
-fn may_waive(&self, peer: &KnownPrimary) -> bool {
-let is_member = self.rival.is_none() && (self.newest.is_none() || self.holds_newest(peer));
-let mut holders = self.members().filter(|other| other.is_reachable_and_read() && self.holds_newest(other));
-let is_announced = holders.all(|other| self.has_current_incarnations(other));
+    /// The loss must be marked and announced first, which keeps a replaced server from voting.
+    fn may_waive(&self, peer: &KnownPrimary) -> bool {
+        let is_member = self.rival.is_none() && (self.newest.is_none() || self.holds_newest(peer));
+        let mut holders = self.members().filter(|other| other.is_reachable_and_read() && self.holds_newest(other));
+        let is_announced = holders.all(|other| self.has_current_incarnations(other));
 
-peer.standing.quarantine().is_some() && is_member && is_announced && self.has_begun()
-}
+        peer.standing.quarantine().is_some() && is_member && is_announced && self.has_begun()
+    }
 
     /// Returns the write of the primary's next checkpoint, and when it is due.
     ///
@@ -196,8 +198,8 @@ peer.standing.quarantine().is_some() && is_member && is_announced && self.has_be
         if self.members().filter(|other| is_waiting(other)).count() < members.names().len() {
             return None;
         }
-        
-let checkpoint = Checkpoint { epoch: peer.epoch?.0, waited: peer.waited(now) };
+
+        let checkpoint = Checkpoint { epoch: peer.epoch?.0, waited: peer.waited(now) };
         let stored = peer.own_checkpoint().map_or(Duration::ZERO, |(stored, _)| stored.waited);
         let due = now.after((stored + CHECKPOINT_INTERVAL).saturating_sub(checkpoint.waited));
         let incarnations = Some(checkpoint.append_to(&peer.vector.entries.encode(members)));
@@ -211,12 +213,12 @@ impl KnownPrimary {
         let Some((_, since)) = self.epoch.filter(|_| self.standing.is_recovering()) else {
             return Duration::ZERO;
         };
-        
-let inherited = self.own_checkpoint().map(|(stored, read_at)| stored.waited + now.since(read_at));
+
+        let inherited = self.own_checkpoint().map(|(stored, read_at)| stored.waited + now.since(read_at));
         let waited = now.since(since).max(inherited.unwrap_or_default());
-        
-// The quarantine begins only when a replaced server has stopped voting.
-let exposed_until = self.vector.announcement.and_then(|announcement| announcement.exposed_until);
+
+        // The quarantine begins only when a replaced server has stopped voting.
+        let exposed_until = self.vector.announcement.and_then(|announcement| announcement.exposed_until);
         exposed_until.map_or(waited, |until| waited.min(now.since(until)))
     }
 

@@ -92,7 +92,8 @@ impl Coordinator {
             }
         }
         let mut membership_backoff = MembershipBackoff::default();
-        let (mut contest, mut previous) = (None::<Box<Contest>>, None::<Box<Decided>>);
+        let mut contest = None::<Box<Contest>>;
+        let mut previous = None::<Box<Decided>>;
         loop {
             if let Err(reason) = self.enter(client, &request.resources).await {
                 return Decided::no_quorum(reason);
@@ -144,13 +145,16 @@ impl Coordinator {
     /// Starts an attempt to acquire the request's locks: sends a `SET` of a new token for every key to every primary.
     pub(super) fn start_attempt(self: &Arc<Self>, request: &AcquireRequest, options: AttemptOptions) -> Attempt {
         clock::read_once(|| {
-            let (ttl, number) = (request.ttl, request.kind.is_fenced().then(|| self.fence_clock()));
+            let ttl = request.ttl;
+            let number = request.kind.is_fenced().then(|| self.fence_clock());
             let attempt = self.new_attempt(request, number, options);
             let timeout = attempt.timeout;
             let wants_ttl = options.wants_ttl;
             for KeyAttempt { resource, round, .. } in attempt.keys() {
                 for (id, node) in self.nodes(round.quorum) {
-                    let (resource, token, ticket) = (resource.clone(), attempt.token.clone(), round.acquire_ticket(id));
+                    let resource = resource.clone();
+                    let token = attempt.token.clone();
+                    let ticket = round.acquire_ticket(id);
                     // Only a take-over by the same owner can replace the record between the SET and the raise.
                     let raise = number.map(|number| {
                         let mut raise = self.raise(number, round.raise_ticket(id));
@@ -189,8 +193,8 @@ impl Coordinator {
         number: Option<FenceNumber>,
         options: AttemptOptions,
     ) -> Attempt {
-        let (owner, random) =
-            (request.owner.as_ref(), self.entropy.token_bytes_for(request.resources.len(), request.is_session));
+        let owner = request.owner.as_ref();
+        let random = self.entropy.token_bytes_for(request.resources.len(), request.is_session);
         let token =
             if request.kind.is_shared() { Token::sign_shared(owner, random) } else { Token::sign(owner, random) };
         self.attempt_with(token, request, number, options)
@@ -204,15 +208,16 @@ impl Coordinator {
         number: Option<FenceNumber>,
         options: AttemptOptions,
     ) -> Attempt {
-        let (window, quorum) = (self.window(self.clock.now(), request.ttl), self.quorum());
+        let window = self.window(self.clock.now(), request.ttl);
+        let quorum = self.quorum();
         let attempt_on = |resource: &Resource| {
             let fence = number.map(|number| Fence::new(quorum, number));
             let round =
                 AcquireRound::new(quorum, request.successor().cloned(), fence, window, self.clock, options.wants_ttl);
             KeyAttempt { resource: resource.clone(), round, lease: None }
         };
-        let (key, more_keys) =
-            (attempt_on(request.resource()), request.resources.iter().skip(1).map(attempt_on).collect());
+        let key = attempt_on(request.resource());
+        let more_keys = request.resources.iter().skip(1).map(attempt_on).collect();
         Attempt {
             coordinator: Arc::clone(self),
             token,
@@ -324,10 +329,13 @@ impl Coordinator {
         key: &KeyAttempt,
         found: Vec<(NodeId, Bytes)>,
     ) {
-        let (ttl, nodes) = (key.round.window.ttl, found.iter().map(|(id, _)| *id).collect());
+        let ttl = key.round.window.ttl;
+        let nodes = found.iter().map(|(id, _)| *id).collect();
         let number = key.round.number_for_take_over(nodes, || self.fence_clock());
         for (id, found) in found {
-            let (resource, token, ticket) = (key.resource.clone(), token.clone(), key.round.take_over_ticket(id));
+            let resource = key.resource.clone();
+            let token = token.clone();
+            let ticket = key.round.take_over_ticket(id);
             let raise = number.map(|number| self.raise(number, key.round.raise_ticket(id)));
             let take_over = operation::TakeOver { resource, found: found[..].into(), token, ttl, raise, ticket };
             self.nodes[id.index()].submit(take_over.into(), *timeout);
@@ -386,7 +394,8 @@ impl Coordinator {
         {
             decided = Decided::no_quorum(NoQuorum::ttl_above(max_ttl));
         }
-        let (counters, several) = (&*self.counters, request.is_multi_key());
+        let counters = &*self.counters;
+        let several = request.is_multi_key();
         if let (Decided::Granted(attempt), Some(_)) = (&decided, request.successor()) {
             attempt.keys().for_each(|key| self.follow_up(key, &attempt.token));
         }
@@ -487,7 +496,8 @@ impl Attempt {
     /// No take-over starts until every key can reach a quorum. A take-over invalidates the owner's previous token, so
     /// the owner would lose its locks if the attempt then failed on another key.
     fn poll_work(&self, waker: &Waker) -> Poll<(&KeyAttempt, Work)> {
-        let (mut next, mut is_pending) = ((&self.key, Work::Done(AcquireVerdict::Granted)), false);
+        let mut next = (&self.key, Work::Done(AcquireVerdict::Granted));
+        let mut is_pending = false;
         for key in self.keys() {
             match key.round.work(waker) {
                 None => is_pending = true,

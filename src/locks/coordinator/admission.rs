@@ -65,7 +65,8 @@ impl Admission {
             node.notify_on_capacity(Arc::clone(&on_capacity));
         }
         let [waiting, entering] = [const { AtomicUsize::new(0) }; 2];
-        let (order, key_hasher) = (Mutex::new(Scheduler::new()), RandomState::new());
+        let order = Mutex::new(Scheduler::new());
+        let key_hasher = RandomState::new();
         let rejecting = Semaphore::new(REJECTIONS_PER_YIELD);
         Self { order, waiting, entering, on_capacity, rejecting, clients: AtomicU64::new(0), key_hasher, counters }
     }
@@ -84,7 +85,8 @@ impl Admission {
     }
 
     fn join(&self, request: Request, coordinator: &Coordinator) -> Waiting<'_> {
-        let ((sender, answer), keys) = (oneshot::channel(), request.keys.len());
+        let (sender, answer) = oneshot::channel();
+        let keys = request.keys.len();
         let position = self.change(|order| order.join(request, sender, coordinator.clock.now()));
         Waiting { admission: self, position, keys, answer, is_admitted: false }
     }
@@ -182,8 +184,10 @@ impl Coordinator {
     /// Returns whether a quorum of primaries has capacity for another request. Also returns true if too few primaries
     /// can vote at all, so that the request fails immediately with "no quorum" instead of "busy".
     fn has_capacity(&self) -> bool {
-        let (quorum, entering) = (self.quorum(), self.admission.entering.load(Ordering::Acquire));
-        let (mut voting, mut with_capacity) = (0, 0);
+        let quorum = self.quorum();
+        let entering = self.admission.entering.load(Ordering::Acquire);
+        let mut voting = 0;
+        let mut with_capacity = 0;
         for room in self.nodes(quorum).filter_map(|(_, node)| node.free_capacity()) {
             voting += 1;
             with_capacity += usize::from(room > entering);
@@ -250,10 +254,12 @@ impl Coordinator {
     /// Returns the error for a request that timed out waiting for admission: either the primaries are busy, or too few
     /// are responding to form a quorum.
     pub(super) fn timeout_error(&self) -> NoQuorum {
-        let (quorum, timeout) = (self.quorum(), self.rules.node_timeout);
+        let quorum = self.quorum();
+        let timeout = self.rules.node_timeout;
         // Shorter than the whole wait: the requests that use up the capacity may have been written after it began.
         let silence = timeout * 3 / 4;
-        let (mut answering, mut reasons) = (NodeSet::EMPTY, NO_REASONS);
+        let mut answering = NodeSet::EMPTY;
+        let mut reasons = NO_REASONS;
         for (id, node) in self.nodes(quorum) {
             reasons[id.index()] = if node.free_capacity().is_none() {
                 Some(node.last_error().map_or(NoVoteReason::NotConnected, |error| NoVoteReason::Other(error.into())))
@@ -358,7 +364,8 @@ impl<W> Scheduler<W> {
         if self.len() == 0 {
             self.rate.begin(now);
         }
-        let (has_long_deadline, number) = (request.has_long_deadline, self.arrivals);
+        let has_long_deadline = request.has_long_deadline;
+        let number = self.arrivals;
         self.arrivals += 1;
         let others = self.queues[usize::from(!has_long_deadline)].entered;
         let queue = &mut self.queues[usize::from(has_long_deadline)];

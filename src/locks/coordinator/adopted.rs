@@ -318,7 +318,8 @@ impl<'a> Execution<'a> {
     }
 
     async fn read_and_try(&mut self) -> Tried {
-        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let coordinator = self.coordinator;
+        let resource = &self.code.resource;
         let read = self.read().await;
         let (version, left) = match self.state_of(&read).await {
             None => return self.wait_for_conclusion(&read).await,
@@ -365,7 +366,8 @@ impl<'a> Execution<'a> {
     }
 
     async fn try_on_free(&mut self) -> Tried {
-        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let coordinator = self.coordinator;
+        let resource = &self.code.resource;
         self.check_doubt(None)?;
         self.guard = None;
         coordinator.hints.read_first.remove(hash_keys([resource]));
@@ -491,7 +493,8 @@ impl<'a> Execution<'a> {
     /// After a small clock step, waits as a new grant's own reply does, since the previous holder may still rely on the
     /// lock. Returns whether it has waited.
     async fn hold_back(&mut self, state: &GrantState) -> Result<bool, Unserved> {
-        let (coordinator, record) = (self.coordinator, state.latest());
+        let coordinator = self.coordinator;
+        let record = state.latest();
         let is_new = record.accepted() == 0 && self.held_back.as_ref().is_none_or(|it| it.grant() != record.grant());
         let Some(delay) = coordinator.set.grant_delay().filter(|_| is_new) else { return Ok(false) };
         match self.evaluate_grant(state).ok().flatten().map(|evaluated| evaluated.change) {
@@ -519,7 +522,8 @@ impl<'a> Execution<'a> {
                 self.pause().await.map(|()| None)
             }
             Proposed::Chosen(lock) => {
-                let (resource, record) = (&self.code.resource, previous.as_bytes());
+                let resource = &self.code.resource;
+                let record = previous.as_bytes();
                 if evaluated.as_ref().is_some_and(|evaluated| evaluated.change == KeyChange::Release) {
                     self.coordinator.last_writes.remove(resource, previous);
                     self.coordinator.end_polling(resource, previous);
@@ -596,7 +600,8 @@ impl<'a> Execution<'a> {
     /// has to answer with an error.
     async fn may_propose(&mut self, state: &GrantState, read: &SingleRound<Records>) -> Result<bool, Unserved> {
         if self.guard.is_none() {
-            let (queues, resource) = (&self.coordinator.adopted_queues, &self.code.resource);
+            let queues = &self.coordinator.adopted_queues;
+            let resource = &self.code.resource;
             self.guard = queues.try_lock(resource);
             if self.guard.is_none() {
                 // The command ahead may be waiting for slow primaries. In an outage, the next read lets this one yield.
@@ -635,7 +640,8 @@ impl<'a> Execution<'a> {
     /// or for `limit`. The proxy that was writing them has then given up or died. If there is a `holder`, its rivals'
     /// attempts do not count.
     fn is_stalled(&mut self, read: &SingleRound<Records>, holder: Option<&AdoptedRecord>, limit: Duration) -> bool {
-        let (mut records, now) = (read.with(|records| records.inspect.values()), self.coordinator.clock.now());
+        let mut records = read.with(|records| records.inspect.values());
+        let now = self.coordinator.clock.now();
         records
             .retain(|record| holder.is_none_or(|holder| Token::grant_in(record) == Token::grant_in(holder.as_bytes())));
 
@@ -653,7 +659,8 @@ impl<'a> Execution<'a> {
 
     /// Deletes a lock that was acquired with RLOCK or by a Redlock library. Returns false if it was already gone.
     async fn delete_token(&self, token: &Bytes) -> Result<bool, Unserved> {
-        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let coordinator = self.coordinator;
+        let resource = &self.code.resource;
         let token = Token::of_record(token).map_err(CommandError::from)?;
         // Before the release is submitted, so that no renewal follows it.
         if let Some(held) = coordinator.leases.find(resource, &token)

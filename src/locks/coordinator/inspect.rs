@@ -148,7 +148,8 @@ impl Coordinator {
 
     async fn inspect_record(&self, resource: &Resource, is_enough: IsEnough, voters: Voters) -> Inspection {
         let question = self.read_records(resource, is_enough, voters);
-        let (quorum, inspect) = (question.quorum, question.answer(|records| records.inspect.clone()).await);
+        let quorum = question.quorum;
+        let inspect = question.answer(|records| records.inspect.clone()).await;
         let addresses = self.nodes(quorum).map(|(id, node)| (id, node.address().to_owned())).collect();
         let is_shared = |vote: &InspectVote| matches!(vote, InspectVote::Held(Holder::Shared, _));
         let holder = |token: Bytes, remaining| {

@@ -170,7 +170,9 @@ impl Coordinator {
 
     /// Repeats a release on the members that lacked the record, since it may have overtaken another proxy's `SET`.
     fn delete_overtaken(self: &Arc<Self>, resource: &Resource, token: &Token, round: Arc<SingleRound<ReleaseTally>>) {
-        let (coordinator, resource, token) = (Arc::clone(self), resource.clone(), token.clone());
+        let coordinator = Arc::clone(self);
+        let resource = resource.clone();
+        let token = token.clone();
         tokio::spawn(self.clock.host(async move {
             round.complete().await;
             let lacking = round.with(|votes| votes.answered().without(votes.deleted()));
@@ -271,7 +273,9 @@ impl Coordinator {
                     self.rules.node_timeout,
                 );
             }
-            let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
+            let resource = resource.clone();
+            let token = token.clone();
+            let notice = notice.clone();
             let release = operation::Release { resource, token, until, notice, successor: None, ticket };
             node.submit(release.into(), timeout);
         }
@@ -344,7 +348,9 @@ impl Coordinator {
         let until = now.after(self.longest());
         let notice = if wake == WakeWaiters::Yes { self.release_notice(resource) } else { None };
         for id in targets {
-            let (resource, token, notice) = (resource.clone(), token.clone(), notice.clone());
+            let resource = resource.clone();
+            let token = token.clone();
+            let notice = notice.clone();
             let release = operation::Release { resource, token, until, notice, successor: None, ticket: None };
             self.nodes[id.index()].submit(release.into(), self.rules.node_timeout);
         }
@@ -435,7 +441,8 @@ impl Coordinator {
 
     /// Returns the error for a read that did not reach a quorum.
     fn unanswered(&self, found: &InspectTally) -> NoQuorum {
-        let (mut answered, mut reasons) = (NodeSet::EMPTY, Vec::new());
+        let mut answered = NodeSet::EMPTY;
+        let mut reasons = Vec::new();
         for (id, node) in self.nodes(self.quorum()) {
             match found.vote(id) {
                 InspectVote::Free | InspectVote::Held(..) => answered.insert(id),

@@ -39,8 +39,10 @@ pub(crate) async fn record(
     let (Some(count), Some(members), None) = (evictions.count_to_store(), members, locator.address.slot()) else {
         return Ok(());
     };
-    let (key, current) = (keys.full(COUNT_KEY), format!("{run} {count}"));
-    let (set, tag) = (members.read(|known| known.set_name().clone()), format!("{:08x}", Evictions::WATCH_TAG));
+    let key = keys.full(COUNT_KEY);
+    let current = format!("{run} {count}");
+    let set = members.read(|known| known.set_name().clone());
+    let tag = format!("{:08x}", Evictions::WATCH_TAG);
     loop {
         let stored = if let Answer::Bulk(stored) = wire.demand(&[b"GET", &key]).await? { stored } else { "".into() };
         if stored == current {

@@ -231,7 +231,9 @@ pub(crate) fn parse_observation(
         Answer::Error(error) => return Err(classify(error)),
         _ => micros.ok_or_else(unexpected)?,
     };
-    let (incarnations, marker, record) = (value(incarnations)?, value(marker)?, members.map(value).transpose()?);
+    let incarnations = value(incarnations)?;
+    let marker = value(marker)?;
+    let record = members.map(value).transpose()?;
     Ok(Observation { incarnations, marker, record, clock: ClockReading { micros, asked, answered } })
 }
 

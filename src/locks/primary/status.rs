@@ -183,7 +183,8 @@ impl Status {
     pub(crate) fn set_state(&self, state: PrimaryState, now: Moment) {
         self.with(|seen| {
             if seen.state != state {
-                (seen.state, seen.since) = (state, now);
+                seen.state = state;
+                seen.since = now;
             }
         });
     }

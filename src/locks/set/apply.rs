@@ -121,7 +121,8 @@ impl fmt::Display for Applied {
                 write!(f, "{} s{pause}", seconds(*wait + *quarantine))
             }
             Self::Planned(start, pause) => {
-                let (members, pause) = (&start.members, seconds(*pause));
+                let members = &start.members;
+                let pause = seconds(*pause);
                 write!(f, "the set would begin again with the members {members}, and grant no lock for {pause} s. ")?;
                 write_restart_risk(f, start)
             }
@@ -226,15 +227,15 @@ impl Primaries {
                 Err(NoFreshStart::Needless) => return Ok(Applied::Granting),
                 Err(NoFreshStart::Unreached) => return Err(NO_PRIMARY.to_owned()),
             };
-            let (founders, configured) =
-                (waiver.start.as_ref().map(|start| start.members.names().len()), self.all.len());
+            let founders = waiver.start.as_ref().map(|start| start.members.names().len());
+            let configured = self.all.len();
             if let Some(founders) = founders.filter(|founders| waiver.losses.is_none() && 2 * founders <= configured) {
                 return Err(format!(
                     "the set would have only {founders} of the {configured} configured primaries as members: start the \
                      others and repeat the command or, to do without them, run {BEGIN} first"
                 ));
             }
-            let plan = Applied::PlannedNow(waiver.clone(), self.all[0].reclaimed.get());
+            let plan = Applied::PlannedNow(waiver.clone(), self.reclaimed.get());
             if !plan.is_confirmed(confirmation)? {
                 return Ok(plan);
             }
@@ -344,7 +345,8 @@ impl Primaries {
         let entropy = &self.servers[0].entropy;
         let mut number = BallotNumber { round: 1, driver: entropy.jitter() };
         for _ in 0..TRIES {
-            let (generation, began) = (wanted.generation(), self.now());
+            let generation = wanted.generation();
+            let began = self.now();
             let ballot = async {
                 let promises = self.agree(quorum, current, |found| Promise::after(found, generation, number)).await?;
                 let proposal = Promise::proposed(&promises).unwrap_or(&wanted).clone();
@@ -386,7 +388,8 @@ impl Primaries {
             let round = SingleRound::awaiting(asked.iter().map(|(node, _)| *node).collect(), silent, quorum);
             for (node, promise) in &asked {
                 let ticket = round.ticket(*node);
-                let (resource, found) = (Resource::of_change(), found[node.index()].clone());
+                let resource = Resource::of_change();
+                let found = found[node.index()].clone();
                 let negotiate = Negotiate { resource, found: found[..].into(), kept: promise.encode(), ticket };
                 self.all[node.index()].submit(negotiate.into(), self.node_timeout);
             }

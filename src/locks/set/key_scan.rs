@@ -46,7 +46,8 @@ impl Primaries {
             let all = reply.ok().map(|all: Vec<Vec<u8>>| all.into_iter().map(Bytes::from).collect());
             listed = all.and_then(|all| slot::own_names(all, &keys.prefix));
         }
-        let (pattern, cursor) = ([&escaped(&keys.prefix), pattern].concat(), listed.is_none().then(|| b"0".to_vec()));
+        let pattern = [&escaped(&keys.prefix), pattern].concat();
+        let cursor = listed.is_none().then(|| b"0".to_vec());
         Ok(ScannedKeys { connection, location, pattern, prefix_bytes: keys.prefix.len(), listed, cursor })
     }
 }

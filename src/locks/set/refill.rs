@@ -242,7 +242,8 @@ impl Refiller {
 
     async fn refill_while_quarantined(&self, copied: &mut CountersCopied) {
         let mut backoff = Backoff::between(REFILL_POLL, REFILL_RETRY_MAX);
-        let (mut failures, mut unproven) = (0_usize, None);
+        let mut failures = 0_usize;
+        let mut unproven = None;
         // A shorter quarantine ends before a refill could begin.
         while let Some(order) = self.set.order().filter(|order| order.quarantine > self.wait) {
             let began = self.clock.now();
@@ -291,7 +292,8 @@ impl Refiller {
     /// stopped the previous one; checking it first saves scanning the servers again.
     async fn refill(&self, mut order: RefillOrder, failures: usize, unproven: Option<Bytes>) -> Refilled<()> {
         self.check_drift()?;
-        let (voting, needed) = (order.sources.len(), order.needed.max(1));
+        let voting = order.sources.len();
+        let needed = order.needed.max(1);
         if voting < needed {
             return Err(RefillError::FewSources(voting, needed));
         }
@@ -389,7 +391,8 @@ impl Attempt<'_> {
         let is_checking = *scope == RefillScope::Proven;
         let nodes = self.sources_and_primary().into_iter().take(if is_checking { usize::MAX } else { 1 });
         let mut scans: Vec<_> = nodes.map(|node| (Scan::new(node, REFILL_SCAN_BATCH), Vec::new())).collect();
-        let (mut checked, mut suspects) = (ScannedNames::new(0), Vec::new());
+        let mut checked = ScannedNames::new(0);
+        let mut suspects = Vec::new();
         while scans.iter().any(|(scan, page)| !scan.is_done() || !page.is_empty()) || !suspects.is_empty() {
             self.report().await?;
             if clock.now() < self.begins {
@@ -462,10 +465,12 @@ impl Attempt<'_> {
     /// Deletes the target's locks that no source has. Such locks come from an old snapshot, or from an earlier attempt
     /// that was abandoned.
     async fn sweep_own(&mut self) -> Refilled<()> {
-        let (mut scan, mut names) = (Scan::new(self.node, REFILL_SCAN_BATCH), Vec::new());
+        let mut scan = Scan::new(self.node, REFILL_SCAN_BATCH);
+        let mut names = Vec::new();
         while !scan.is_done() || !names.is_empty() {
             let next = take_full_chunks(&mut names, scan.is_done());
-            let (this, set) = (&*self, &self.refiller.set);
+            let this = &*self;
+            let set = &self.refiller.set;
             let sweep =
                 |names| async move { this.sweep_changed(names, set.strings(this.node, names).await?, &[]).await };
             let (page, outdated) = try_join(set.scan(&mut scan), try_join_all(read_chunks(&next).map(sweep))).await?;
@@ -484,7 +489,8 @@ impl Attempt<'_> {
         let mut scans: Vec<_> =
             self.sources().into_iter().map(|node| (Scan::new(node, REFILL_SCAN_BATCH), 0)).collect();
         let mut scanned = ScannedNames::new(self.progress.locks);
-        let (mut names, mut edits) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut edits = Vec::new();
         let mut disputes = Disputes::new();
         let mut unread = Vec::new();
         while scans.iter().any(|(scan, _)| !scan.is_done()) || names.len() + edits.len() + unread.len() > 0 {
@@ -680,7 +686,8 @@ impl Attempt<'_> {
         while !names.is_empty() {
             // Read the primary first: a record that the sources lack afterwards has been released or has expired.
             let read = self.read(self.node, &names).await?;
-            let (mut open, mut unproven) = (Vec::new(), Vec::new());
+            let mut open = Vec::new();
+            let mut unproven = Vec::new();
             for (name, own) in take_read(&mut names, read) {
                 if is_unproven(&name, &own) {
                     unproven.push(name);
@@ -820,7 +827,8 @@ impl ScannedNames {
     fn retain_new(&mut self, names: Vec<Bytes>) -> impl Iterator<Item = Bytes> {
         names.into_iter().filter(|name| {
             let [high, low] = self.hashers.each_ref().map(|hasher| u128::from(hasher.hash_one(name)));
-            let (hash, has_capacity) = (high << 64 | low, self.seen.len() < self.seen.capacity());
+            let hash = high << 64 | low;
+            let has_capacity = self.seen.len() < self.seen.capacity();
             if has_capacity { self.seen.insert(hash) } else { !self.seen.contains(&hash) }
         })
     }
@@ -1008,8 +1016,8 @@ impl fmt::Display for RefillProgress {
         fn grouped(count: u64) -> String {
             if count < 1_000 { count.to_string() } else { format!("{},{:03}", grouped(count / 1_000), count % 1_000) }
         }
-        let (seconds, [copied, locks]) =
-            (self.left.as_millis().div_ceil(1_000), [self.copied, self.locks].map(grouped));
+        let seconds = self.left.as_millis().div_ceil(1_000);
+        let [copied, locks] = [self.copied, self.locks].map(grouped);
         write!(f, "votes in {seconds} s")?;
         // The count is zero until the first keys have been read.
         if self.locks > 0 {

@@ -85,7 +85,8 @@ impl Sealer {
 
     /// Checks the seal periodically, and whenever the marker changes. Never returns.
     pub(super) async fn run(self: Arc<Self>) {
-        let (node, changed) = (self.settings.node, self.members.subscribe());
+        let node = self.settings.node;
+        let changed = self.members.subscribe();
         if !matches!(self.settings.locator.address, PrimaryAddress::Server(_)) {
             self.show(DiskTrust::Untrusted("it is behind Sentinel or in a cluster".to_owned()));
         }
@@ -116,7 +117,8 @@ impl Sealer {
     async fn check(&self) -> Result<Checked, NoVoteReason> {
         let Some(reading) = self.read().await? else { return Ok(Checked::Done) };
         let found = reading.seal.as_ref().map(Seal::body).unwrap_or_default();
-        let (node, now) = (self.settings.node, self.clock.now());
+        let node = self.settings.node;
+        let now = self.clock.now();
         let step = self.members.change(|known| known.seal_step(node, &reading, self.may_seal(), self.id, now));
         let (expected, new) = match step {
             None => return Ok(Checked::Again),
@@ -208,7 +210,8 @@ impl Sealer {
         let answers = self.exchange(commands, 3, SEAL_SAVE_TIMEOUT).await?;
         match answers.into_iter().map(accepted).collect::<Result<Vec<_>, _>>().as_deref() {
             Ok([voided, _, Answer::Bulk(info)]) => {
-                let (id, now) = (settings::save_id(info), self.clock.now());
+                let id = settings::save_id(info);
+                let now = self.clock.now();
                 let state = self.members.change(|known| known.record_save(self.settings.node, reading, id, now));
                 Ok((if *voided == Answer::Integer(1) { void } else { String::new() }, state))
             }

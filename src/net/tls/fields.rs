@@ -79,7 +79,8 @@ impl TlsFields {
         if self.insecure_skip_verify && self.ca_file.is_some() {
             return Err("has a `ca_file` that `insecure_skip_verify` makes useless; keep one".to_owned());
         }
-        let (ca, server_name) = (self.ca_file, self.server_name);
+        let ca = self.ca_file;
+        let server_name = self.server_name;
         Ok(ClientFiles { ca, identity, server_name, insecure: self.insecure_skip_verify })
     }
 

@@ -103,7 +103,8 @@ const COUNTED_EVENTS: [CountedEvent; 6] = [
 impl Observation {
     pub(super) fn of(service: &Service) -> Self {
         let view = service.server_view(service.clock.now());
-        let (snapshot, counters) = ((view.primaries)(), view.counters);
+        let snapshot = (view.primaries)();
+        let counters = view.counters;
         let primaries = snapshot.primaries.iter().map(|primary| ObservedPrimary {
             address: primary.address.clone(),
             state: primary.state,

@@ -98,7 +98,8 @@ impl Collector for ServiceMetrics {
         let snapshot = (view.primaries)();
         encode_proxy(&mut encoder, &view, &snapshot)?;
         for metric in Counters::TABLE {
-            let (kind, value) = (metric.kind, metric.value(view.counters));
+            let kind = metric.kind;
+            let value = metric.value(view.counters);
             number(&mut described(&mut encoder, metric.name, metric.help(), None, kind)?, kind, value)?;
         }
         for (name, help, buckets) in view.counters.durations.all() {

@@ -242,7 +242,8 @@ impl KeyFinder {
             // This is the key after the keyword. Another such keyword may follow.
             KeyPositions::FirstAndAfter(_) if self.last == Some(index) => (self.first, self.last) = (0, None),
             KeyPositions::FirstAndAfter(name) if index > 1 && begins(name) => {
-                (self.first, self.last) = (index + 1, Some(index + 1));
+                self.first = index + 1;
+                self.last = Some(index + 1);
             }
             KeyPositions::Streams if self.first == 0 && word.eq_ignore_ascii_case(b"streams") => {
                 (self.first, self.last) = (index + 1, Some(index + self.words.saturating_sub(index + 1) / 2));

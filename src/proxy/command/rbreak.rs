@@ -27,7 +27,8 @@ impl Rbreak {
     /// fill in.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RBREAK.name, arguments);
-        let (resource, holder) = (arguments.resource(limits)?, arguments.required()?);
+        let resource = arguments.resource(limits)?;
+        let holder = arguments.required()?;
         arguments.finish()?;
         let is_digest = holder.len() == HOLDER_DIGITS && holder.iter().all(u8::is_ascii_hexdigit);
         let holder = std::str::from_utf8(holder).ok().filter(|_| is_digest).ok_or(CommandError::Holder)?;

@@ -56,7 +56,8 @@ impl Rlock {
     }
 
     fn encode_notice(kind: &[u8], resource: &Resource, token: &Token, out: &mut BytesMut) {
-        let (name, token) = (resource.client_name(), resource.client_token(token));
+        let name = resource.client_name();
+        let token = resource.client_token(token);
         let parts = [kind, name.as_bytes(), token.as_bytes()];
         encode_push(&parts.map(|part| Reply::Bulk(Bytes::copy_from_slice(part))), out);
     }

@@ -61,7 +61,10 @@ impl Rlocks {
     /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], _limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RLOCKS.name, arguments);
-        let (mut pattern, mut count, mut owner, mut has_details) = (None, None, None, false);
+        let mut pattern = None;
+        let mut count = None;
+        let mut owner = None;
+        let mut has_details = false;
         while let Some(option) = arguments.option() {
             if option.eq_ignore_ascii_case(b"match") && pattern.is_none() {
                 pattern = Some(arguments.value()?.clone());

@@ -23,7 +23,8 @@ impl Values {
     /// if no cluster is configured, and an empty list if its seed addresses are invalid.
     pub(super) fn cluster(&mut self) -> Option<Vec<PrimaryAddress>> {
         let members = self.integer(&keys::CLUSTER_MEMBERS);
-        let (slots, address_map) = (self.cluster_slots(members), self.cluster_address_map());
+        let slots = self.cluster_slots(members);
+        let address_map = self.cluster_address_map();
         if !self.is_set(&keys::CLUSTER) {
             self.show(&keys::CLUSTER, "[]");
             let given = [

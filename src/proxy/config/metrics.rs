@@ -9,7 +9,8 @@ use crate::limits::LOCK_PATTERN_BYTES;
 impl Values {
     /// Reads `metrics.lock_patterns`. Each pattern becomes a label value, so it must be short and unique.
     pub(super) fn lock_patterns(&mut self, has_admin: bool) -> Vec<String> {
-        let (key, mut seen) = (&keys::METRICS_LOCK_PATTERNS, HashSet::new());
+        let key = &keys::METRICS_LOCK_PATTERNS;
+        let mut seen = HashSet::new();
         let patterns = self.words(key, "job:*", |pattern| {
             super::adopt::check_pattern(pattern)?;
             if pattern.len() > LOCK_PATTERN_BYTES {

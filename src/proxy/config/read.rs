@@ -183,7 +183,8 @@ impl Values {
 
     /// Reads `log.*`.
     pub(super) fn log(&mut self) -> super::Log {
-        let (level, format) = (self.log_level(), self.choice(&keys::LOG_FORMAT));
+        let level = self.log_level();
+        let format = self.choice(&keys::LOG_FORMAT);
         super::Log { level, format, history: self.words(&keys::LOG_HISTORY, "job:*", super::adopt::check_pattern) }
     }
 
@@ -218,7 +219,8 @@ impl Values {
     /// Reads a password from `key`, or from the file named by `file_key`. An empty password counts as none.
     pub(super) fn password(&mut self, key: &'static Key, file_key: &'static Key) -> Option<Secret> {
         let precedence = |values: &Self, key: &Key| values.settings.given(key).map(|given| given.origin.precedence());
-        let (inline, file) = (precedence(self, key), precedence(self, file_key));
+        let inline = precedence(self, key);
+        let file = precedence(self, file_key);
         let mut password = self.value(key, secret).flatten();
         let mut path = self.value(file_key, secret_path).flatten();
         match inline.cmp(&file) {

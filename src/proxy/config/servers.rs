@@ -157,14 +157,16 @@ impl Values {
         }
         if endpoint.password.is_some() && (fields.password.is_some() || fields.password_file.is_some()) {
             self.entry_error(entry, "has its password in two places; keep one".to_owned());
-            (fields.password, fields.password_file) = (None, None);
+            fields.password = None;
+            fields.password_file = None;
         }
         if let Some(warning) = endpoint.password.as_ref().and_then(Secret::warning) {
             self.warn_entry(entry, &format!("its password {warning}"));
         }
         fields.user = endpoint.user.take().or(fields.user);
         fields.password = endpoint.password.take().or(fields.password);
-        let (file, tls) = (fields.password_file.clone(), fields.tls.take());
+        let file = fields.password_file.clone();
+        let tls = fields.tls.take();
         endpoint.name = fields.name.take();
         (endpoint.user, endpoint.password) = self.credentials(entry, fields);
         if tls.is_some() && matches!(endpoint.address, Address::Unix(_)) {
@@ -298,7 +300,10 @@ impl Values {
 
     /// Reads `{sentinels: […], service: NAME}`, with the connection settings for the servers that the sentinels report.
     fn service(&mut self, entry: &mut ListEntry<'_>) -> Option<ServiceEntry> {
-        let (mut sentinels, mut name, mut database, mut address_map) = (None, None, 0, Vec::new());
+        let mut sentinels = None;
+        let mut name = None;
+        let mut database = 0;
+        let mut address_map = Vec::new();
         let mut fields = ServerFields::default();
         let is_primary = is_primary(entry);
         self.each_field(entry, |field, raw| match field {
@@ -322,7 +327,8 @@ impl Values {
             }),
         });
         let before = self.problems.len();
-        let (file, tls) = (fields.password_file.clone(), fields.tls.take());
+        let file = fields.password_file.clone();
+        let tls = fields.tls.take();
         let member = fields.name.take();
         let (user, password) = self.credentials(entry, fields);
         let tls = self.client_tls(entry, tls, None);
@@ -450,8 +456,12 @@ impl Values {
     fn listen_entry(&mut self, entry: &mut ListEntry<'_>) -> Option<Listen> {
         entry.value = mapping(std::mem::replace(&mut entry.value, Raw::Nothing));
         let before = self.problems.len();
-        let (mut address, mut locks_only, mut tls) = (None, false, None);
-        let (mut replicas, mut mode, mut group) = (false, None, None);
+        let mut address = None;
+        let mut locks_only = false;
+        let mut tls = None;
+        let mut replicas = false;
+        let mut mode = None;
+        let mut group = None;
         self.each_field(entry, |name, raw| match name {
             "address" => {
                 address = Some(Address::with_tls(text(raw)?).map_err(|error| error.to_string())?);
@@ -508,7 +518,8 @@ fn group_number(raw: &Raw) -> Result<u32, String> {
     if let Ok(number) = integer(raw, "") {
         return u32::try_from(number).map_err(|_| format!("{number} is no group; write its name or number"));
     }
-    let (name, groups) = (text(raw)?.trim(), std::fs::read_to_string("/etc/group").unwrap_or_default());
+    let name = text(raw)?.trim();
+    let groups = std::fs::read_to_string("/etc/group").unwrap_or_default();
     let number =
         groups.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.split(':').nth(1)?.parse().ok());
     number.ok_or_else(|| {

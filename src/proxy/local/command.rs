@@ -364,7 +364,8 @@ impl Merge {
 
 fn merged(part: OwnPart, answer: &[u8], version: Version) -> Option<BytesMut> {
     let end = answer.windows(2).position(|pair| pair == b"\r\n")?;
-    let (header, body) = (answer.get(..end)?, answer.get(end + 2..)?);
+    let header = answer.get(..end)?;
+    let body = answer.get(end + 2..)?;
     let (kind, digits) = header.split_first()?;
     let count = parse_integer(digits)?;
     let mut out = BytesMut::with_capacity(answer.len() + 4_096);

@@ -252,7 +252,8 @@ pub(crate) async fn set_up(
 ) -> Result<Dialled, OpenError> {
     // Errors from optional commands are ignored: servers before Redis 7.2 have no SETINFO, and the user may lack
     // permission.
-    let (mut script, mut optional) = (Vec::new(), Vec::new());
+    let mut script = Vec::new();
+    let mut optional = Vec::new();
     if previous.is_none() {
         script.extend(auth_command(endpoint));
         let words: Vec<&[u8]> =

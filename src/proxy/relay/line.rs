@@ -319,13 +319,15 @@ impl Lines {
     #[inline]
     pub fn commit(&mut self, upstreams: &Upstreams, plan: LinePlan, command: Option<Relayed>) {
         let Some(sharing) = &mut self.sharing else { return };
-        (sharing.need, sharing.pipelined) = (plan.need, plan.pipelined);
+        sharing.need = plan.need;
+        sharing.pipelined = plan.pipelined;
         if plan.need == LineNeed::Shared {
             return;
         }
         let now = Instant::now();
         if plan.need == LineNeed::Dedicated {
-            (sharing.dedicated_until, sharing.handshake_permit) = (Some(now + DEDICATED_IDLE_TIMEOUT), None);
+            sharing.dedicated_until = Some(now + DEDICATED_IDLE_TIMEOUT);
+            sharing.handshake_permit = None;
         }
         if let Some(Relayed { topic: topic @ (Topic::ClientId | Topic::ClientName), .. }) = command {
             sharing.knows_client_id |= topic == Topic::ClientId;

@@ -19,7 +19,8 @@ pub struct UpstreamStatus {
 impl Upstreams {
     /// Returns the upstream's health, or `None` until the first health check has completed.
     pub fn status(&self) -> Option<UpstreamStatus> {
-        let (state, chosen) = (self.state(), self.chosen.borrow().clone());
+        let state = self.state();
+        let chosen = self.chosen.borrow().clone();
         let error = match &chosen.server {
             _ if state != UpstreamState::Down => None,
             ChosenServer::Missing(error) => Some(error.clone()),

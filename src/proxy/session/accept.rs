@@ -104,7 +104,8 @@ impl Accepted {
         let service = Arc::clone(&self.services.borrow());
         service.counters.total_connections_received.increment();
         if let Some(permit) = service.connection_permits.take() {
-            let (tls, id) = (self.tls.clone(), service.clients.next_id());
+            let tls = self.tls.clone();
+            let id = service.clients.next_id();
             self.sessions.spawn(InOrder::new(Arc::clone(&self.lobby), async move {
                 let socket = match tls {
                     None => Some(socket),

@@ -208,7 +208,8 @@ pub(super) async fn run(
                 return Settled::Reply(Box::pin(watchdog::renew(renewals, upstream, pending, service)).await);
             }
             Adopted::Pending(request, replies) => {
-                (command, pending) = (*request, replies.into_iter());
+                command = *request;
+                pending = replies.into_iter();
                 continue;
             }
         };

@@ -215,7 +215,9 @@ impl QueuedCommand {
         turn: Option<Turn>,
     ) -> impl Future<Output = CompletedCommand> + Send + use<> {
         let Self { reply, command, read_at } = self;
-        let (resources, blocking, timer) = (command.resources(), Blocking::of(&command), timer(&command, read_at));
+        let resources = command.resources();
+        let blocking = Blocking::of(&command);
+        let timer = timer(&command, read_at);
         let op = LockOp::of(&command);
         let coordinator = Arc::clone(&service.coordinator);
         let settled = match command {

@@ -630,7 +630,8 @@ impl Subscriptions {
             Class::Shard => self.shards = total,
         }
         if total == 0 && class != Class::Shard {
-            (self.channels, self.patterns) = (0, 0);
+            self.channels = 0;
+            self.patterns = 0;
         }
     }
 }

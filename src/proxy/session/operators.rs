@@ -36,7 +36,8 @@ pub(super) async fn apply_primaries(command: &ApplyPrimaries, user: Option<&User
             ("BEGIN NOW", Box::pin(primaries.begin_now(confirmation.as_deref())).await)
         }
     };
-    let (client, sentence) = (&command.client, applied.to_string());
+    let client = &command.client;
+    let sentence = applied.to_string();
     let user = user.map(|user| &*user.name);
     if matches!(applied, Applied::Changed { .. } | Applied::Raising(_) | Applied::Begun(..) | Applied::BegunNow) {
         tracing::warn!(user, client, "RPRIMARIES {verb}: {sentence}");
@@ -70,7 +71,8 @@ pub(super) async fn break_lock(
             ("not known to be broken: no quorum", Reply::Error(Cow::Owned(reason.into_text())))
         }
     };
-    let (key, client) = (text(command.resource.as_bytes()), command.client);
+    let key = text(command.resource.as_bytes());
+    let client = command.client;
     let user = user.map(|user| &*user.name);
     tracing::warn!(key, holder = command.holder, user, client, outcome, "RBREAK");
     reply
@@ -166,7 +168,8 @@ impl Listing<'_> {
     /// Scans the primary at `index` for locks that `command` asks for, and adds them to the reply that is being
     /// built. The permits of a semaphore are found too, since their keys end in the semaphore's name.
     async fn read(&mut self, index: usize, command: &Rlocks) -> Result<(), ListError> {
-        let (user, pattern) = (self.user, &*command.pattern);
+        let user = self.user;
+        let pattern = &*command.pattern;
         let is_wanted = |name: &Resource| {
             let name = name.lock_name();
             glob::matches_key(pattern, name) && user.is_none_or(|user| user.rights.inspect.matches(name))
@@ -180,7 +183,8 @@ impl Listing<'_> {
             let unseen = names.into_iter().filter(|name| !self.names.contains(name));
             let resources: Vec<_> =
                 unseen.filter_map(|name| Resource::of_record(name, longest).ok()).filter(&is_wanted).collect();
-            let (service, client) = (self.service, self.client);
+            let service = self.service;
+            let client = self.client;
             let reads = stream::iter(resources).map(|name| read_holders(service, client, command, name));
             let mut found = reads.buffer_unordered(CONCURRENT_INSPECTIONS);
             while !self.is_full()

@@ -191,7 +191,8 @@ impl Service {
             upstreams.reconfigure(config);
         }
         self.replace_users(config.all_users());
-        let (key_bytes, max_wait) = (config.limits.key_bytes, config.max_wait);
+        let key_bytes = config.limits.key_bytes;
+        let max_wait = config.max_wait;
         Arc::new(Self {
             limits: config.limits,
             command_limits: CommandLimits { key_bytes, max_wait, ..self.command_limits },

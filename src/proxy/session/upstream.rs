@@ -411,7 +411,8 @@ impl UpstreamRelay {
             self.connection = UpstreamConnection::Lost { in_doubt: !self.has_run_all() };
         } else if is_over(self.deadline) {
             self.deadline = None;
-            (self.is_overdue, self.recheck_gate) = (true, true);
+            self.is_overdue = true;
+            self.recheck_gate = true;
         } else if is_over(self.keep_alive) {
             self.keep_alive = None;
             self.send_keep_alive();
@@ -437,7 +438,8 @@ impl UpstreamRelay {
     async fn ready(&mut self, buffer_bytes: usize) {
         if let ScriptLookup::Running(lookup) = &mut self.script_lookup {
             let _ = lookup.await;
-            (self.script_lookup, self.recheck_gate) = (ScriptLookup::Done, true);
+            self.script_lookup = ScriptLookup::Done;
+            self.recheck_gate = true;
             return;
         }
         let interest = self.interest(buffer_bytes);

@@ -66,7 +66,8 @@ impl Session {
         };
         self.connection.set_user(None);
         if self.client.stage != ClientStage::Broken {
-            let (user, client) = (&*previous.name, self.connection.client().named());
+            let user = &*previous.name;
+            let client = self.connection.client().named();
             tracing::info!(user, client, "closing a client: {reason}");
             self.abort();
         }

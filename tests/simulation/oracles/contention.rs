@@ -39,8 +39,9 @@ impl World {
 
     pub(super) fn watch_request(&mut self, id: usize) {
         let process = &self.processes[self.ledger.requests[id].process];
-        let (sight, set, recent) =
-            (&process.sight, &self.truth.sets[process.settings.set], self.now.saturating_sub(process.reconnection()));
+        let sight = &process.sight;
+        let set = &self.truth.sets[process.settings.set];
+        let recent = self.now.saturating_sub(process.reconnection());
         let is_back = |it: usize| {
             (sight.slow_at[it] < recent || sight.slow_at[it] <= process.started)
                 && set.members[it].recovered_at.max(set.listed_at) < recent
@@ -70,7 +71,8 @@ impl World {
     /// A wait may end late by an attempt, which counts late votes, and by the time to tell a leftover from a rival.
     pub(super) fn check_deadline(&mut self, id: usize) {
         let request = &self.ledger.requests[id];
-        let (wait, process) = (request.client.wait, &self.processes[request.process]);
+        let wait = request.client.wait;
+        let process = &self.processes[request.process];
         let is_disturbed =
             request.absent != NONE || self.recent_steps(process.settings.set).next().is_some() || self.service_time > 0;
         let allowed = LASTING + 200 + 12 * request.round_trip + if is_disturbed { 3 * PATIENCE } else { 0 };
@@ -117,7 +119,8 @@ impl World {
     }
 
     pub(super) fn check_order(&mut self, grant: usize) {
-        let (id, later) = (self.ledger.grants[grant].request, self.ledger.request_of(grant));
+        let id = self.ledger.grants[grant].request;
+        let later = self.ledger.request_of(grant);
         let is_ahead = |(other, waiter): &(usize, &Request)| {
             // A retry may have got its place at another proxy.
             let is_local = waiter.process == later.process && self.best_place(id) == later.asked;
@@ -142,7 +145,8 @@ impl World {
             .locks()
             .flat_map(|lock| self.ledger.requests_for(lock))
             .filter(|(_, it)| is_waiting(it) && is_in_the_way(it));
-        let (has_waiters, passed) = (waiters.clone().next().is_some(), waiters.filter(is_ahead).collect::<Vec<_>>());
+        let has_waiters = waiters.clone().next().is_some();
+        let passed = waiters.filter(is_ahead).collect::<Vec<_>>();
         // A waiter that may be passed over needs no permit.
         let unexcused =
             passed.iter().filter(|(_, waiter)| self.grounds_for_passing(grant, waiter, usize::MAX).is_none()).count();
@@ -160,8 +164,10 @@ impl World {
     }
 
     fn grounds_for_passing(&self, grant: usize, waiter: &Request, waiters: usize) -> Option<Excuse> {
-        let (later, grant) = (self.ledger.request_of(grant), &self.ledger.grants[grant]);
-        let (owner, is_remote) = (Token::owner_in(grant.token.as_bytes()), waiter.process != later.process);
+        let later = self.ledger.request_of(grant);
+        let grant = &self.ledger.grants[grant];
+        let owner = Token::owner_in(grant.token.as_bytes());
+        let is_remote = waiter.process != later.process;
         let is_previous =
             |it: &Record| !grant.owns(&it.value) && Token::owner_in(&it.value) == owner && later.asked <= it.until;
         let is_previous = |it: &Record| {
@@ -258,7 +264,8 @@ impl World {
 
     fn was_held(&self, null: &Request, key: Key) -> bool {
         self.ledger.locks.get(&key).into_iter().flat_map(|lock| &lock.grants).any(|id| {
-            let (grant, request) = (&self.ledger.grants[*id], self.ledger.request_of(*id));
+            let grant = &self.ledger.grants[*id];
+            let request = self.ledger.request_of(*id);
             let end =
                 grant.released.unwrap_or(grant.until.max(request.answered.saturating_add(request.client.reply_delay)));
             // A holder that has crashed keeps its lock until the records expire.

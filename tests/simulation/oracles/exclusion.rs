@@ -71,7 +71,8 @@ impl World {
 
     /// Returns servers that are marked as sound, are a quorum by their own records, and do not protect a grant at `at`.
     fn open_quorum(&self, grant: usize, key: Key, at: Ms) -> Option<Hosts> {
-        let (grant, lock) = (&self.ledger.grants[grant], &self.ledger.locks[&key]);
+        let grant = &self.ledger.grants[grant];
+        let lock = &self.ledger.locks[&key];
         if grant.is_reported || !grant.is_relied_on(self.now) {
             return None;
         }
@@ -82,8 +83,8 @@ impl World {
         };
         let closed: Hosts =
             lock.records.iter().filter(|it| at < it.until && protects(&it.value)).map(|it| it.server).collect();
-        let (set, open) =
-            (&self.truth.sets[lock.set], (SERVERS & self.up & !closed).filter(|it| self.servers[it].master.is_none()));
+        let set = &self.truth.sets[lock.set];
+        let open = (SERVERS & self.up & !closed).filter(|it| self.servers[it].master.is_none());
         let members = |servers: Hosts| servers.iter().map(|server| server % MEMBERS).collect::<Hosts>();
         if self.any_proxy(lock.set, |it| it.quarantine == Quarantine::Off) {
             return ((members(open) & set.listed).count() >= set.majority()).then_some(open);

@@ -10,13 +10,15 @@ use crate::world::World;
 
 impl World {
     pub(super) fn check_fence(&mut self, id: usize) {
-        let (grant, request) = (&self.ledger.grants[id], self.ledger.request_of(id));
+        let grant = &self.ledger.grants[id];
+        let request = self.ledger.request_of(id);
         let Some(fence) = grant.fence else { return };
         let is_fenced = |other: &usize| {
             *other != id && self.ledger.grants[*other].fence.is_some() && self.ledger.grants[*other].until > 0
         };
         let Some(other) = self.ledger.locks[&grant.keys[0]].grants.iter().copied().rfind(is_fenced) else { return };
-        let (previous, previous_request) = (&self.ledger.grants[other], self.ledger.request_of(other));
+        let previous = &self.ledger.grants[other];
+        let previous_request = self.ledger.request_of(other);
         // Concurrent requests of one owner have an order only if one took the other over.
         let is_concurrent = request.has_owner_of(previous_request) && previous_request.answered >= request.asked;
         let is_wrong = match (is_concurrent && !self.came_first(other, id), previous.fence >= Some(fence)) {
@@ -25,8 +27,8 @@ impl World {
         };
         let what = format!("{grant} has the fencing token {fence}, and {previous} had {}", previous.fence.unwrap_or(0));
         let excuse = previous.upkeep.is_counter_lost.then_some(Excuse::CountersLost);
-        let (lock, excuse) =
-            (grant.lock(), excuse.or_else(|| self.uncovered_grant(other)).or_else(|| self.uncovered_grant(id)));
+        let lock = grant.lock();
+        let excuse = excuse.or_else(|| self.uncovered_grant(other)).or_else(|| self.uncovered_grant(id));
         self.verdict.count("fencing tokens compared");
         if is_wrong {
             self.judge(Oracle::Fencing, Some(lock), excuse, what);
@@ -45,8 +47,10 @@ impl World {
 
     /// A member votes again. Notes the fencing tokens that it lacks, and that `process` had no way to get for it.
     pub(super) fn note_lost_counters(&mut self, member: usize, process: usize) {
-        let (sight, set) = (self.processes[process].sight, self.processes[process].settings.set);
-        let (truth, mut lost) = (&self.truth.sets[set], Vec::new());
+        let sight = self.processes[process].sight;
+        let set = self.processes[process].settings.set;
+        let truth = &self.truth.sets[set];
+        let mut lost = Vec::new();
         let is_readable = |it: usize| sight.slow_at[it].max(truth.members[it].recovered_at) + PATIENCE < self.now;
         let may_copy = !self.any_proxy(set, |it| it.refill == Refill::Off);
         let sources = truth.at_least(Standing::Sound).filter(|source| {

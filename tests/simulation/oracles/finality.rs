@@ -32,9 +32,11 @@ impl World {
         if std::mem::replace(&mut self.ledger.grants[id].is_reported, true) {
             return;
         }
-        let (grant, ended) = (&self.ledger.grants[id], self.ledger.grants[id].ended.unwrap_or(0));
+        let grant = &self.ledger.grants[id];
+        let ended = self.ledger.grants[id].ended.unwrap_or(0);
         let excuse = grant.keys.iter().flat_map(|key| self.copies(id, *key)).find_map(|copy| {
-            let (is_late, lost_at) = (copy.from >= ended, self.truth.lost_at[copy.server % MEMBERS]);
+            let is_late = copy.from >= ended;
+            let lost_at = self.truth.lost_at[copy.server % MEMBERS];
             Excuse::first([
                 (is_late && copy.is_from("refill_write") && copy.is_after_loss, Excuse::RefilledLeftover),
                 (is_late && copy.is_from("rescue") && self.has_missed_release(id), Excuse::RescuedLeftover),
@@ -50,10 +52,8 @@ impl World {
                 ),
             ])
         });
-        let (excuse, what) = (
-            excuse.or_else(|| self.unheard_end(id)).or_else(|| self.uncovered(self.set_of(id), ended)),
-            format!("{grant} {how} after its release"),
-        );
+        let excuse = excuse.or_else(|| self.unheard_end(id)).or_else(|| self.uncovered(self.set_of(id), ended));
+        let what = format!("{grant} {how} after its release");
         self.judge(Oracle::Finality, Some(grant.lock()), excuse, what);
     }
 
@@ -128,7 +128,8 @@ impl World {
     /// Returns for how long after sending a record's request its proxy could not reach the member.
     fn delay_of_withdrawal(&self, key: Key, record: &Record) -> Ms {
         let Some(writer) = record.writer else { return 0 };
-        let (sight, member) = (&self.processes[writer.process].sight, record.server % MEMBERS);
+        let sight = &self.processes[writer.process].sight;
+        let member = record.server % MEMBERS;
         let mut requests = self.ledger.requests_for(key.lock).map(|(_, request)| request);
         let request = requests.rfind(|it| it.process == writer.process && it.asked <= record.from);
         let sent = request.filter(|it| it.answered < record.from).map(|it| it.asked);
@@ -143,8 +144,8 @@ impl World {
             .filter(|it| it.step == "acquire" && self.now < record.until && self.is_master(record.server))?;
         let process = Some(&self.processes[writer.process]).filter(|process| process.is_serving())?;
         // After a failover, the release goes to the other server.
-        let (lost_at, outage) =
-            (self.truth.lost_at[record.server % MEMBERS], process.sight.outage[record.server % MEMBERS]);
+        let lost_at = self.truth.lost_at[record.server % MEMBERS];
+        let outage = process.sight.outage[record.server % MEMBERS];
         (lost_at == 0 || lost_at + outage + process.reconnection() < record.from).then_some(())?;
         let unneeded = match self.ledger.grant_of(&record.value).map(|grant| &self.ledger.grants[grant]) {
             Some(grant) if grant.until > 0 && Token::value_in(&record.value).is_some() && grant.released.is_none() => {

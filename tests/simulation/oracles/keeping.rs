@@ -62,8 +62,8 @@ impl World {
 
     pub(super) fn renewed(&mut self, id: usize, process: usize) {
         let allowance = |settings: &crate::world::Settings| settings.node_timeout.max(500);
-        let (own, longest) =
-            (allowance(&self.processes[process].settings), self.setup.proxies.iter().map(allowance).max());
+        let own = allowance(&self.processes[process].settings);
+        let longest = self.setup.proxies.iter().map(allowance).max();
         let due = self.now + 1_500 + 2 * own + 12 * self.processes[process].sight.round_trip;
         let grant = &mut self.ledger.grants[id];
         // An earlier repair that has failed leaves its guard behind for a while.
@@ -91,10 +91,12 @@ impl World {
 
     pub(super) fn watch_holder(&mut self, id: usize, elapsed: Ms) {
         self.watch_repair(id);
-        let (grant, ttl) = (&self.ledger.grants[id], self.ledger.request_of(id).ttl);
+        let grant = &self.ledger.grants[id];
+        let ttl = self.ledger.request_of(id).ttl;
         let is_due = grant.until < self.now + grant.upkeep.session_ttl.unwrap_or(ttl) * 3 / 5;
         let Some(renewer) = grant.upkeep.renewer.filter(|_| is_due) else { return };
-        let (process, mut upkeep) = (&self.processes[renewer.process], grant.upkeep);
+        let process = &self.processes[renewer.process];
+        let mut upkeep = grant.upkeep;
         let voters = self.voters(process, renewer.is_patient, ttl);
         let has_majority = voters.count() >= self.quorum(process);
         let is_possible = if has_majority {
@@ -123,7 +125,8 @@ impl World {
 
     /// Returns the members whose votes a process can count for a renewal.
     fn voters(&self, process: &Process, is_patient: bool, ttl: Ms) -> Hosts {
-        let (set, sight) = (&self.truth.sets[process.settings.set], &process.sight);
+        let set = &self.truth.sets[process.settings.set];
+        let sight = &process.sight;
         if !process.is_serving() || self.is_after_large_step(process) {
             return NONE;
         }
@@ -150,7 +153,8 @@ impl World {
 
     /// Returns the members that have a grant's records, or would have them but for the proxies.
     fn having(&self, id: usize) -> Hosts {
-        let (grant, set) = (&self.ledger.grants[id], &self.truth.sets[self.set_of(id)]);
+        let grant = &self.ledger.grants[id];
+        let set = &self.truth.sets[self.set_of(id)];
         let having = set.listed & self.storing(id)
             | set.listed.filter(|member| {
                 let (at, until) = grant.upkeep.removed[member];
@@ -168,8 +172,10 @@ impl World {
     }
 
     fn may_reclaim(&self, id: usize, process: &Process) -> bool {
-        let (number, sight) = (process.settings.set, &process.sight);
-        let (set, known) = (&self.truth.sets[number], self.truth.sets[number].at_least(Standing::Intact));
+        let number = process.settings.set;
+        let sight = &process.sight;
+        let set = &self.truth.sets[number];
+        let known = self.truth.sets[number].at_least(Standing::Intact);
         let lost = sight.prompt & !known;
         let is_fixed = |member: usize| matches!(self.setup.discovery[member], Discovery::Address | Discovery::OneShard);
         let is_all_here = sight.prompt == set.listed;
@@ -192,7 +198,8 @@ impl World {
     /// The validity of a lock that was being renewed has ended.
     pub(crate) fn expired(&mut self, id: usize) {
         self.ledger.grants[id].is_lost = true;
-        let (grant, upkeep) = (&self.ledger.grants[id], self.ledger.grants[id].upkeep);
+        let grant = &self.ledger.grants[id];
+        let upkeep = self.ledger.grants[id].upkeep;
         let excuse = Excuse::first([
             (upkeep.chance.is_none() && upkeep.has_had_majority, Excuse::TooFewHaveIt),
             (upkeep.chance.is_none(), Excuse::NoMajorityInTime),
@@ -215,7 +222,8 @@ impl World {
         let set = &self.truth.sets[self.set_of(id)];
         // A quarantined member's lack of a record proves nothing.
         let unknown = set.listed.filter(|it| set.members[it].standing > Standing::Intact && set.members[it].is_marked);
-        let (request, proxy) = (self.ledger.request_of(id), &self.processes[process]);
+        let request = self.ledger.request_of(id);
+        let proxy = &self.processes[process];
         let has_lost_session = (request.client.renewal, request.process) == (Renewal::Session, process)
             && self.ledger.grants[id].upkeep.is_renewed_elsewhere
             && request.answered < proxy.sight.troubled_at;
@@ -257,15 +265,18 @@ impl World {
     }
 
     fn ended_by_others(&self, id: usize) -> Option<Excuse> {
-        let (grant, request) = (&self.ledger.grants[id], self.ledger.request_of(id));
+        let grant = &self.ledger.grants[id];
+        let request = self.ledger.request_of(id);
         let mut others = self.ledger.requests_for(grant.lock()).filter(|(other, _)| *other != grant.request);
         let is_taken_over = others.any(|(_, other)| other.has_owner_of(request) && other.answered >= request.asked);
         is_taken_over.then_some(Excuse::TakenOver).or_else(|| self.uncovered_grant(id))
     }
 
     fn watch_repair(&mut self, id: usize) {
-        let (grant, number) = (&self.ledger.grants[id], self.set_of(id));
-        let (set, storing) = (&self.truth.sets[number], self.storing(id));
+        let grant = &self.ledger.grants[id];
+        let number = self.set_of(id);
+        let set = &self.truth.sets[number];
+        let storing = self.storing(id);
         let is_foreign = |it: &Record| self.now < it.until && it.from + 500 < self.now && !grant.owns(&it.value);
         // The proxy is still connected to a server that has been replaced.
         let is_astray =
@@ -297,6 +308,7 @@ impl World {
             _ => {}
         }
         let upkeep = &mut self.ledger.grants[id].upkeep;
-        (upkeep.repair, upkeep.repairable_since) = (None, self.now);
+        upkeep.repair = None;
+        upkeep.repairable_since = self.now;
     }
 }

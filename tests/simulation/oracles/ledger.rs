@@ -194,8 +194,10 @@ impl World {
     }
 
     pub(crate) fn asked(&mut self, client: Client, process: usize, ttl: Ms) -> usize {
-        let (id, Client { kind, wait, owner, .. }) = (self.ledger.requests.len(), client);
-        let (proxy, set) = (Hosts::one(self.processes[process].host), self.processes[process].settings.set);
+        let id = self.ledger.requests.len();
+        let Client { kind, wait, owner, .. } = client;
+        let proxy = Hosts::one(self.processes[process].host);
+        let set = self.processes[process].settings.set;
         for lock in client.locks() {
             let owner = || owner.map(|owner| format!(", owner {owner}")).unwrap_or_default();
             note(Some(lock), || format!("request {id} at {proxy:?}: {kind:?}, ttl {ttl}, wait {wait}{}", owner()));
@@ -222,7 +224,8 @@ impl World {
             });
         }
         self.ledger.open.remove(&id);
-        (self.ledger.requests[id].answered, self.ledger.requests[id].reply) = (self.now, reply);
+        self.ledger.requests[id].answered = self.now;
+        self.ledger.requests[id].reply = reply;
         self.check_deadline(id);
         self.check_acquisition(id);
     }

@@ -47,8 +47,11 @@ impl World {
 
     fn watch_process(&mut self, number: usize) {
         let process = &self.processes[number];
-        let (host, mut sight, set) = (process.host, process.sight, &self.truth.sets[process.settings.set]);
-        let (known, quorum) = (sight.prompt & set.at_least(Standing::Overdue), self.quorum(process));
+        let host = process.host;
+        let mut sight = process.sight;
+        let set = &self.truth.sets[process.settings.set];
+        let known = sight.prompt & set.at_least(Standing::Overdue);
+        let quorum = self.quorum(process);
         let lacks_quorum_without = |is_out: fn(&Self, usize, usize) -> bool| {
             known.filter(|it| !is_out(self, process.settings.set, it)).count() < quorum
         };
@@ -74,7 +77,8 @@ impl World {
         returns.sort_unstable();
         sight.owed_since = if excuse.is_some() { self.now } else { sight.owed_since.max(returns[quorum - 1]) };
         let held_back = self.held_back(process.settings.set);
-        let (paused, is_new) = (self.now - sight.owed_since, std::mem::replace(&mut sight.excuse, excuse) != excuse);
+        let paused = self.now - sight.owed_since;
+        let is_new = std::mem::replace(&mut sight.excuse, excuse) != excuse;
         if excuse.is_some() && is_new {
             self.judge(Oracle::Pauses, None, excuse, format_args!("{:?} need not grant", Hosts::one(host)));
         } else if paused > RESUMPTION + COPYING * sight.round_trip + held_back + PROBE_INTERVAL {

@@ -95,7 +95,8 @@ impl World {
     }
 
     fn rival_waiters(&self, id: usize) -> impl Iterator<Item = (usize, &Request)> {
-        let (request, place) = (&self.ledger.requests[id], self.best_place(id));
+        let request = &self.ledger.requests[id];
+        let place = self.best_place(id);
         let requests = request.client.locks().flat_map(|lock| self.ledger.requests_for(lock));
         requests.filter(move |(other, it)| {
             let is_own_retry = *other == id || it.client == request.client && it.answered <= request.asked;

@@ -72,7 +72,8 @@ impl World {
         if self.servers[host].store.changed.is_empty() {
             return;
         }
-        let (mut changed, mut keys) = (std::mem::take(&mut self.servers[host].store.changed), Vec::new());
+        let mut changed = std::mem::take(&mut self.servers[host].store.changed);
+        let mut keys = Vec::new();
         changed.sort();
         changed.dedup();
         for stored in changed {
@@ -114,7 +115,8 @@ impl World {
     }
 
     fn mirror_lock(&mut self, server: Host, key: Key, mut tokens: Vec<(Bytes, Ms)>, writer: Option<Writer>) {
-        let (now, lock) = (self.now, self.ledger.locks.entry(key).or_default());
+        let now = self.now;
+        let lock = self.ledger.locks.entry(key).or_default();
         let is_after_loss = self.truth.sets[lock.set].members[server % MEMBERS].standing > Standing::Intact;
         let show = |what: &str, value: &[u8]| {
             let by = |it: Writer| format!(" ({} of {:?})", it.step, Hosts::one(self.processes[it.process].host));
@@ -153,7 +155,8 @@ impl World {
 
     /// Returns the records of a grant on the masters.
     pub(crate) fn copies(&self, grant: usize, key: Key) -> impl Iterator<Item = &Record> + Clone {
-        let (grant, records) = (&self.ledger.grants[grant], self.ledger.locks[&key].records.iter());
+        let grant = &self.ledger.grants[grant];
+        let records = self.ledger.locks[&key].records.iter();
         records.filter(|it| {
             self.now < it.until && self.is_master(it.server) && grant.owns(&it.value) && !it.is_placeholder()
         })

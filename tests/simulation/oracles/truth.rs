@@ -145,7 +145,8 @@ impl Set {
     }
 
     fn lower(&mut self, server: Host, standing: Standing, now: Ms) {
-        let (member, epoch) = (&mut self.members[server % MEMBERS], self.markers[server].as_ref().map(|it| it.epoch));
+        let member = &mut self.members[server % MEMBERS];
+        let epoch = self.markers[server].as_ref().map(|it| it.epoch);
         let intact_at = if standing == Standing::Intact { Some(now) } else { member.intact_at };
         *member = Member { standing, since: now, epoch, intact_at, ..Member::default() };
     }

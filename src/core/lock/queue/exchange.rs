@@ -161,7 +161,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         }
         self.context.start_ticking();
 
-        let (position, enough) = (self.context.arrival().0, self.context.enough());
+        let position = self.context.arrival().0;
+        let enough = self.context.enough();
         let Context { older, now, .. } = &mut self.context;
         match notice {
             OlderNotice::Waiting => older.note(resource.clone(), *now),

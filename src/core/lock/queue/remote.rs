@@ -155,7 +155,8 @@ impl Remote {
 
     /// `list` returns this proxy's first waiters.
     pub(super) fn handle_timeout(&mut self, name: &Name, list: impl Fn() -> Vec<Listed>, context: &mut Context) {
-        let (now, resource) = (context.now, || name.resource.clone());
+        let now = context.now;
+        let resource = || name.resource.clone();
         while let Some(mut notice) = self
             .roster
             .poll_notice(&context.senders, now, context.round_trip, || (context.arrivals.tick(None, now), list()))

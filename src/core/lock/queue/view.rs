@@ -58,7 +58,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     /// Returns whether another proxy still had an earlier waiter after the request `began`. If not, may call the roll.
     pub fn confirm_waiter(&mut self, keys: &[Resource], rank: Rank, began: Moment) -> bool {
-        let (now, since) = (self.context.now, began.after(self.context.round_trip));
+        let now = self.context.now;
+        let since = began.after(self.context.round_trip);
         for name in keys.iter().map(|key| rank.listed.access.name(key)) {
             let Some(remote) = self.lines.get_mut(&name).and_then(|line| line.remote.as_mut()) else { continue };
             if remote.roster.confirms_waiter_ahead_of(rank.listed, since, now) {

@@ -142,7 +142,8 @@ impl Coordinator {
 
     /// Returns the step that follows from a split vote.
     async fn judge(&self, contest: &mut Contest, request: &AcquireRequest, rounds: &Rounds) -> RaceStep {
-        let (quorum, began) = (rounds[0].quorum, rounds[0].window.started);
+        let quorum = rounds[0].quorum;
+        let began = rounds[0].window.started;
         // The vote of the first member may come after the verdict.
         let patience = began.after(self.round_trip() * 3 / 2).since(self.clock.now());
         let _ = timeout(patience, join_all(rounds.iter().map(|round| round.complete()))).await;

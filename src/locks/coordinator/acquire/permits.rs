@@ -99,7 +99,8 @@ impl Coordinator {
         mut is_first: bool,
         client: &ClientPresence,
     ) -> Decided {
-        let (mostly_free, semaphore) = (&self.hints.mostly_free, hash_keys([request.resource()]));
+        let mostly_free = &self.hints.mostly_free;
+        let semaphore = hash_keys([request.resource()]);
         // An owner must read, because it may already hold a permit.
         if request.owner.is_none() && mostly_free.contains(semaphore) && reserved == 0 {
             let guess = permit_request(request, permits.any(self.entropy.jitter()));
@@ -110,7 +111,8 @@ impl Coordinator {
                 decided => return decided,
             }
         }
-        let (began, mut tried) = (self.clock.now(), Vec::new());
+        let began = self.clock.now();
+        let mut tried = Vec::new();
         while tried.len() < permits.count() {
             let (number, seen) = match self.choose_permit(request, (permits, reserved), &tried).await {
                 Ok(Some(_)) if !is_first && client.has_left() => break,
@@ -118,7 +120,8 @@ impl Coordinator {
                 Ok(None) => break,
                 Err(reason) => return Decided::no_quorum(reason),
             };
-            let (permit, is_first) = (permit_request(request, number), std::mem::take(&mut is_first));
+            let permit = permit_request(request, number);
+            let is_first = std::mem::take(&mut is_first);
             if seen.is_free(number, self.quorum()) {
                 // A second read would only let later requests get there first.
                 self.hints.read_first.remove(hash_keys([permit.resource()]));
@@ -150,7 +153,9 @@ impl Coordinator {
             [] if reserved == 0 => (ReadUntil::Quorum, self.vote_timeout(request)),
             _ => (ReadUntil::Settled(Voters::Sound), self.attempt_timeout(request.ttl).max(2 * self.round_trip())),
         };
-        let (quorum, mut seen, mut free) = (self.quorum(), PermitsSeen::default(), 0);
+        let quorum = self.quorum();
+        let mut seen = PermitsSeen::default();
+        let mut free = 0;
         let waiters = if self.queues.knows_waiters() { self.all_waiters(request.resource()) } else { 0 };
         let mut parts = permits.parts(self.entropy.jitter()).peekable();
         while let Some(numbers) = parts.next() {
@@ -159,7 +164,8 @@ impl Coordinator {
                 // Read all ranges first: the owner may already hold a permit in a later one.
                 continue;
             }
-            let (seen, mut skipped) = (std::mem::take(&mut seen), tried.to_vec());
+            let seen = std::mem::take(&mut seen);
+            let mut skipped = tried.to_vec();
             if let Some(own) = request.successor().and_then(|owner| seen.own(owner)).filter(|own| !tried.contains(own))
             {
                 return Ok(Some((own, seen)));
@@ -232,7 +238,8 @@ impl Coordinator {
         let ttl = ttl.map_or(request.ttl, |ttl| ttl.min(request.ttl));
         let turn =
             AcquireRequest { wait: request.wait, ..AcquireRequest::plain(request.resource().turn_of(owner), ttl) };
-        let (mut backoff, began) = (Backoff::new(OWNER_TURN_BACKOFF), self.clock.now());
+        let mut backoff = Backoff::new(OWNER_TURN_BACKOFF);
+        let began = self.clock.now();
         loop {
             match self.decide_late(self.start_attempt(&turn, AttemptOptions::default()), client).await {
                 Decided::Granted(attempt) => return Ok(Some(attempt)),
@@ -264,7 +271,8 @@ impl Coordinator {
     ) -> Pin<Box<dyn Future<Output = Decided> + Send + 'a>> {
         Box::pin(async move {
             let Some(owner) = &request.owner else { return Decided::Held };
-            let (mut seen, timeout) = (PermitsSeen::default(), self.vote_timeout(request));
+            let mut seen = PermitsSeen::default();
+            let timeout = self.vote_timeout(request);
             for numbers in permits.parts(0) {
                 match self.read_permits(request.resource(), numbers, timeout, ReadUntil::Quorum).await {
                     Ok(part) => seen.add(part),
@@ -313,7 +321,8 @@ impl Coordinator {
 
     /// Returns the record that a quorum has of each of these locks, which are as few as the permits of one read.
     pub(crate) async fn read_holders(&self, locks: &[Resource]) -> Vec<Option<Bytes>> {
-        let (keys, count) = (Arc::from(locks), u16::try_from(locks.len()).unwrap_or(u16::MAX));
+        let keys = Arc::from(locks);
+        let count = u16::try_from(locks.len()).unwrap_or(u16::MAX);
         let operation = |ticket| operation::InspectPermits::of_locks(Arc::clone(&keys), ticket);
         let seen =
             self.read_many(0..count, operation, self.late_timeout(), ReadUntil::Quorum).await.unwrap_or_default();

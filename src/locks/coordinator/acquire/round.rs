@@ -385,7 +385,8 @@ impl AcquireState {
     /// Advances the choice of a fencing token after a quorum has granted the lock. Returns the attempt's verdict, or
     /// `Abandoned` if there is none yet.
     fn poll_fence(&mut self, round: &AcquireRound) -> AcquireVerdict {
-        let (granted, outstanding) = (self.core.granted(), self.core.outstanding());
+        let granted = self.core.granted();
+        let outstanding = self.core.outstanding();
         let is_valid = round.window.validity(round.clock.now()).is_some();
         match self.fence.as_mut().filter(|_| is_valid).map(|fence| fence.poll(granted, outstanding)) {
             Some(FenceStep::Settled(number)) => {

@@ -64,7 +64,8 @@ impl WriteRound {
 impl Execution<'_> {
     /// Returns `Ok(None)` if the command needs a read, or the record is outdated.
     pub(super) async fn try_on_last_write(&mut self, last: &LastWrite) -> Tried {
-        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let coordinator = self.coordinator;
+        let resource = &self.code.resource;
         let now = coordinator.clock.now();
         let left_ms = last.window.validity(now).map_or(0, crate::lock::Validity::as_millis);
         if left_ms <= ADOPTED_ACQUIRE_MS || last.round.quorum() != coordinator.quorum() {

@@ -128,7 +128,8 @@ impl Execution<'_> {
 
         // The record's holders are in every quorum, so replacing it unchanged defeats any other proposal. A silent member is
         // not asked, since it might apply the release after this try has been given up.
-        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let coordinator = self.coordinator;
+        let resource = &self.code.resource;
         let released = record.released(record.next_ballot().unwrap_or(record.promised()));
         let answered = read.with(|records| records.inspect.answered());
         let round = coordinator.submit_revision(resource, read.quorum, coordinator.clock.now(), |node| {

@@ -159,7 +159,8 @@ impl Coordinator {
 impl Execution<'_> {
     /// Reads the key, and notes the records that the prompt replies show.
     pub(super) async fn read(&mut self) -> Arc<SingleRound<Records>> {
-        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let coordinator = self.coordinator;
+        let resource = &self.code.resource;
         let read = coordinator.submit_read(resource);
         let asked = read.with(|records| records.asked);
         let is_slow = || coordinator.clock.now().since(asked) > coordinator.prompt_time();

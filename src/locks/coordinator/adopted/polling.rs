@@ -86,7 +86,8 @@ impl Coordinator {
 impl Execution<'_> {
     /// Notes that the chosen `state`, which was read at `asked`, has left the command without effect.
     pub(super) fn note_refusal(&self, state: &GrantState, asked: Moment) {
-        let (polled, resource) = (&self.coordinator.polled, &self.code.resource);
+        let polled = &self.coordinator.polled;
+        let resource = &self.code.resource;
         let is_new = || polled.find(resource, asked).is_none_or(|it| it.record().grant() != state.latest().grant());
         if self.has_attempted && self.code.counts() && is_new() {
             let latest = Mutex::new((asked, state.clone()));
@@ -97,7 +98,8 @@ impl Execution<'_> {
 
     /// Refuses an entry into a hash lock by a shared read. Returns `None` if it needs an attempt of its own.
     pub(super) async fn try_as_waiter(&mut self) -> Option<Served> {
-        let (coordinator, resource) = (self.coordinator, &self.code.resource);
+        let coordinator = self.coordinator;
+        let resource = &self.code.resource;
         let arrived = coordinator.clock.now();
         let polled = coordinator.polled.find(resource, arrived).filter(|it| !self.changes(it.record().value()))?;
         let state = coordinator.read_shared(resource, &polled.reads, arrived).await.filter(GrantState::is_chosen)?;

@@ -192,7 +192,8 @@ impl Coordinator {
             }
             Proposal::Write(value, expiry) => self.write(resource, latest.written(&value, ballot), expiry, basis).await,
             Proposal::WriteValue(value) => {
-                let (found, record) = (latest.promising(ballot), latest.written(&value, ballot));
+                let found = latest.promising(ballot);
+                let record = latest.written(&value, ballot);
                 let replaced = self.replace(resource, &found, &record, basis).await;
                 replaced.map_or_else(|reason| Proposed::unknown(reason, record, None), |()| Proposed::Chosen(None))
             }
@@ -459,7 +460,9 @@ impl Coordinator {
     /// A record that has accepted a later ballot stays, and so does one that changes after the read. That ballot may
     /// have shortened the lock, so that `sighting` proves nothing.
     fn delete_leftovers(self: &Arc<Self>, resource: &Resource, record: &AdoptedRecord, sighting: Sighting) {
-        let (coordinator, resource, record) = (Arc::clone(self), resource.clone(), record.clone());
+        let coordinator = Arc::clone(self);
+        let resource = resource.clone();
+        let record = record.clone();
         tokio::spawn(self.clock.host(async move {
             let read = coordinator.read_key(&resource).await;
             coordinator.await_rest(&read, None).await;

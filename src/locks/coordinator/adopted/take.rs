@@ -71,7 +71,8 @@ impl Coordinator {
         asked_ms: Option<u64>,
         max_ttl: Ttl,
     ) -> Result<TakeRequest, CommandError> {
-        let (owner, expiry) = (Some(Owner::of_value(value)?), self.expiry(code, asked_ms, max_ttl)?);
+        let owner = Some(Owner::of_value(value)?);
+        let expiry = self.expiry(code, asked_ms, max_ttl)?;
         Ok(TakeRequest {
             acquire: AcquireRequest { owner, ..AcquireRequest::plain(code.resource.clone(), expiry.ttl) },
             expiry,
@@ -91,7 +92,8 @@ impl Coordinator {
         if request.watcher.is_some() {
             return Box::pin(self.take_watched(request, is_first, client)).await;
         }
-        let (acquire, mut counter_read) = (&request.acquire, None);
+        let acquire = &request.acquire;
+        let mut counter_read = None;
         let start = || {
             let attempt = self.start_attempt(acquire, AttemptOptions { is_first, wants_ttl: false });
             counter_read = Some(self.submit_counter_read(acquire.resource()));
@@ -168,10 +170,12 @@ impl Coordinator {
         let Some(record) = AdoptedRecord::of_token(&token) else { return Ok(Err(TakeOutcome::Lost)) };
         let start = || {
             let attempt = self.attempt_with(record.reservation().token(), acquire, None, options);
-            let (round, ttl) = (&attempt.key.round, acquire.ttl);
+            let round = &attempt.key.round;
+            let ttl = acquire.ttl;
             for id in round.quorum.nodes() {
-                let (resource, token, ticket) =
-                    (acquire.resource().clone(), attempt.token.clone(), round.acquire_ticket(id));
+                let resource = acquire.resource().clone();
+                let token = attempt.token.clone();
+                let ticket = round.acquire_ticket(id);
                 let reserve = operation::Acquire { resource, token, ttl, raise: None, wants_ttl: false, ticket };
                 self.nodes[id.index()].submit(reserve.into(), self.vote_timeout(acquire));
             }
@@ -307,7 +311,8 @@ impl Coordinator {
     /// effect: no other client has read its records on a quorum and confirmed them as a held lock, or ever will.
     /// `members_change` says that a membership change is in progress, which is then waited for first.
     async fn withdraw_unconfirmed(&self, mut attempt: Attempt, members_change: bool) -> bool {
-        let (resource, round) = (&attempt.key.resource, &attempt.key.round);
+        let resource = &attempt.key.resource;
+        let round = &attempt.key.round;
         let may_hold = may_hold(&attempt);
         if may_hold.len() < round.quorum.needed() {
             return true;

@@ -147,7 +147,8 @@ impl Coordinator {
         number: FenceNumber,
         retention: Duration,
     ) -> Result<NodeSet, NoQuorum> {
-        let (resource, mut membership_backoff) = (counter.of(resource), MembershipBackoff::default());
+        let resource = counter.of(resource);
+        let mut membership_backoff = MembershipBackoff::default();
         // No record is read, so any token will do.
         let token = Token::sign(None, Default::default());
         loop {

@@ -161,7 +161,8 @@ impl Count for Extending {
     /// After a success, reclaims or repairs the lock on the primaries that the quorum did not need.
     fn poll_follow_up(&mut self) -> Option<FollowUp> {
         let reclaimable = if mem::take(&mut self.should_reclaim) { self.votes.reclaimable() } else { NodeSet::EMPTY };
-        let (missing, ttl) = (self.missing, self.window.ttl);
+        let missing = self.missing;
+        let ttl = self.window.ttl;
         if !self.is_extended || reclaimable.is_empty() && missing.is_empty() {
             return None;
         }
@@ -298,7 +299,9 @@ impl Coordinator {
         let extensions = resources.iter().map(|resource| {
             Arc::clone(&self).extend_on(caller.clone(), resource.clone(), token.clone(), ttl, retry.clone())
         });
-        let (mut extended, mut is_lost, mut unsettled) = (Vec::new(), false, None);
+        let mut extended = Vec::new();
+        let mut is_lost = false;
+        let mut unsettled = None;
         for outcome in join_all(extensions).await {
             match outcome {
                 Extended::Extended(extension) => extended.push(extension),

@@ -89,7 +89,8 @@ impl Coordinator {
 
     async fn revoke_claims(&self, attempt: &Attempt) -> Result<(), NoQuorum> {
         let rounds = attempt.keys().filter(|key| key.round.took_over()).map(|key| {
-            let (granted, timeout) = (key.round.granted(), self.attempt_timeout(key.round.window.ttl));
+            let granted = key.round.granted();
+            let timeout = self.attempt_timeout(key.round.window.ttl);
             let was_granted = move |node, vote| granted.contains(node) || matches!(vote, RepairVote::Present(_));
             self.submit_step((&key.resource, &attempt.token), RepairStep::Revoke, timeout, was_granted)
         });

@@ -456,7 +456,9 @@ impl LockSession {
     /// Marks the connection as closed, and forgets its lost locks.
     fn leave(&self) {
         let mut state = self.lock();
-        (state.has_left, state.lost, state.lost_names) = (true, VecDeque::new(), HashSet::new());
+        state.has_left = true;
+        state.lost = VecDeque::new();
+        state.lost_names = HashSet::new();
     }
 
     fn lock(&self) -> MutexGuard<'_, LockSessionState> {

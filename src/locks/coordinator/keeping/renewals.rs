@@ -123,7 +123,8 @@ impl Coordinator {
                     }
                 }
             });
-            let (next_timer, pending) = (self.leases.next(), progress.pending(in_flight.len()));
+            let next_timer = self.leases.next();
+            let pending = progress.pending(in_flight.len());
             load.update(now, pending, queue.len() + usize::from(next_timer.is_some_and(|at| at <= now)));
             let admissible = load.admissible();
             self.renewals.set_limit(admissible);
@@ -237,7 +238,8 @@ impl Coordinator {
         let Renewed { number, held, extension, verdict } = renewed;
         let now = self.clock.now();
         let mut state = held.lock();
-        let (ttl, left) = (extension.ttl.as_duration(), state.lease.until().since(now));
+        let ttl = extension.ttl.as_duration();
+        let left = state.lease.until().since(now);
         if *verdict == ExtendVerdict::Extended {
             progress.succeeded = progress.succeeded.max(*number);
             load.handle_success(extension.started, now);

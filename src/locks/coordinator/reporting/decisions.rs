@@ -30,7 +30,8 @@ impl Coordinator {
             return;
         }
         for key in keys {
-            let (round, owner) = (&key.round, owner_of(token));
+            let round = &key.round;
+            let owner = owner_of(token);
             let (_, reasons) = round.report();
             tracing::debug!(
                 target: LOG_TARGET, key = text(key.resource.as_bytes()),
@@ -77,7 +78,9 @@ impl Coordinator {
         if tracing::enabled!(target: LOG_TARGET, tracing::Level::DEBUG) {
             let ValidityWindow { started, ttl, .. } = round.with(|extending| extending.window);
             let votes = self.votes(&round.reasons(), |node| round.with(|extending| extending.votes.vote_name(node)));
-            let (key, owner, elapsed_us) = (text(resource.as_bytes()), owner_of(token), self.micros_since(started));
+            let key = text(resource.as_bytes());
+            let owner = owner_of(token);
+            let elapsed_us = self.micros_since(started);
             tracing::debug!(target: LOG_TARGET, key, owner, ttl_ms = ttl.as_millis(), verdict, elapsed_us, votes, "extend");
         }
     }
@@ -97,7 +100,9 @@ impl Coordinator {
         };
         if tracing::enabled!(target: LOG_TARGET, tracing::Level::DEBUG) {
             let votes = self.votes(&round.reasons(), |node| round.with(|release| release.vote_name(node)));
-            let (key, owner, elapsed_us) = (text(resource.as_bytes()), owner_of(token), self.micros_since(started));
+            let key = text(resource.as_bytes());
+            let owner = owner_of(token);
+            let elapsed_us = self.micros_since(started);
             tracing::debug!(target: LOG_TARGET, key, owner, verdict, elapsed_us, votes, "release");
         }
     }
@@ -106,14 +111,16 @@ impl Coordinator {
     pub(crate) fn log_withdrawal(&self, targets: NodeSet, resource: &Resource, token: &Token) {
         if !targets.is_empty() && tracing::enabled!(target: LOG_TARGET, tracing::Level::DEBUG) {
             let primaries: Vec<&str> = targets.iter().map(|node| self.nodes[node.index()].address()).collect();
-            let (key, owner) = (text(resource.as_bytes()), owner_of(token));
+            let key = text(resource.as_bytes());
+            let owner = owner_of(token);
             tracing::debug!(target: LOG_TARGET, key, owner, primaries = primaries.join(", "), "withdraw");
         }
     }
 
     pub(crate) fn log_wait_begin(&self, request: &AcquireRequest) {
         if tracing::enabled!(target: LOG_TARGET, tracing::Level::DEBUG) {
-            let (key, waiters) = (keys(&request.resources), self.waiters_of(&request.resources));
+            let key = keys(&request.resources);
+            let waiters = self.waiters_of(&request.resources);
             let wait_ms = u64::try_from(request.wait.as_millis()).unwrap_or(u64::MAX);
             tracing::debug!(target: LOG_TARGET, key, waiters, wait_ms, "wait begins");
         }
@@ -127,7 +134,8 @@ impl Coordinator {
                 Waited::Abandoned => "the client has left",
                 Waited::Rejected(_) => "no place in the queue",
             };
-            let (key, waited_us) = (keys(&request.resources), self.micros_since(began));
+            let key = keys(&request.resources);
+            let waited_us = self.micros_since(began);
             tracing::debug!(target: LOG_TARGET, key, outcome, waited_us, "wait ends");
         }
     }

@@ -230,7 +230,8 @@ impl History {
     }
 
     fn log_renewal(&self, name: &HoldName, until: Moment, hold: &mut Hold, now: Moment) {
-        (hold.logged_expiry, hold.logged_until) = (hold.expires_at, until);
+        hold.logged_expiry = hold.expires_at;
+        hold.logged_until = until;
         let (time_ms, expires_ms) = wall_times(now, hold.expires_at);
         let until_ms = expires_ms + millis(until.since(hold.expires_at));
         tracing::info!(

@@ -106,7 +106,9 @@ impl Coordinator {
         let token = &attempt.token;
         for key in attempt.keys() {
             let Some(name) = self.history.name(&key.resource, token.as_bytes()) else { continue };
-            let (client, window, now) = (client.identity(), key.round.window, self.clock.now());
+            let client = client.identity();
+            let window = key.round.window;
+            let now = self.clock.now();
             if request.successor().is_some() {
                 let mut replaced = key.round.replaced();
                 replaced.sort_unstable();
@@ -172,7 +174,8 @@ impl Coordinator {
             && let Some(name) = self.history.name(resource, new.as_bytes())
             && hold_id(old) != hold_id(new.as_bytes())
         {
-            let (client, now) = (client.identity(), self.clock.now());
+            let client = client.identity();
+            let now = self.clock.now();
             self.note_end(resource, old, End::TakenOver(&client));
             let expires_at = confirmed.started.after(confirmed.ttl.as_duration());
             let validity_ms =

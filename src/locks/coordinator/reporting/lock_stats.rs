@@ -118,7 +118,8 @@ impl LockStats {
     pub(crate) fn on_grant(&self, request: &AcquireRequest, attempt: &Attempt) {
         for key in attempt.keys() {
             let replaced = if request.successor().is_some() { key.round.replaced() } else { Vec::new() };
-            let (started, ttl) = (key.round.window.started, Duration::from_millis(key.round.window.ttl.as_millis()));
+            let started = key.round.window.started;
+            let ttl = Duration::from_millis(key.round.window.ttl.as_millis());
             self.insert(&key.resource, attempt.token.as_bytes(), started, started.after(ttl), &replaced);
         }
     }

@@ -47,7 +47,8 @@ impl Coordinator {
 
     fn do_chores(self: &Arc<Self>) {
         let has_capacity = self.can_admit_immediately();
-        let (median, round_trip) = (self.median_clock(), self.round_trip());
+        let median = self.median_clock();
+        let round_trip = self.round_trip();
         let chores = self.queues.change(|queues| {
             queues.set_members(median, Some(round_trip));
             queues.handle_timeout(has_capacity)
@@ -79,7 +80,8 @@ impl Coordinator {
 
     /// Shares the primaries with the clients as if it were one more. What is not admitted waits for the next poll.
     async fn poll_idle(self: Arc<Self>, locks: Vec<Resource>) {
-        let (presence, deadline) = (ClientPresence::default(), Instant::now() + QUEUE_RETRY_MAX);
+        let presence = ClientPresence::default();
+        let deadline = Instant::now() + QUEUE_RETRY_MAX;
         let poll = async |locks: &[Resource]| {
             if self.admit_until(&presence, &locks[..1], deadline).await.is_ok() {
                 let records = self.read_holders(locks).await;

@@ -60,7 +60,9 @@ impl Follower {
             locators.filter_map(|locator| Some((locator.address.slot()?, Arc::clone(locator)))).collect();
         let (_, first) = members.first()?;
         let PrimaryAddress::Slot { cluster, .. } = &first.address else { return None };
-        let (cluster, client, topology) = (Arc::clone(cluster), first.discovery, Topology::default());
+        let cluster = Arc::clone(cluster);
+        let client = first.discovery;
+        let topology = Topology::default();
         Some(Self { cluster, client, members, topology, needs_seeds: true, refreshes: 0, warnings: Vec::new(), search })
     }
 
@@ -78,7 +80,8 @@ impl Follower {
         let nodes = self.nodes_to_ask();
         self.refreshes += 1;
         let replies = join_all(nodes.iter().map(|node| self.client.topology(node))).await;
-        let (mut reports, mut errors) = (Vec::new(), Vec::new());
+        let mut reports = Vec::new();
+        let mut errors = Vec::new();
         for (from, reply) in nodes.into_iter().zip(replies) {
             match reply {
                 Ok(topology) if topology.shards.is_empty() => errors.push(format!("{}: knows no slots", from.address)),

@@ -88,7 +88,8 @@ impl Connection {
     /// Creates the state machine for a newly opened connection to a primary, after its handshake. From now on, `link`
     /// accepts operations instead of failing them.
     pub fn new(link: Arc<Link>, peer: Peer, now: Instant) -> Self {
-        let (inbox, moment) = (&link.inbox, link.inbox.clock.now());
+        let inbox = &link.inbox;
+        let moment = link.inbox.clock.now();
         inbox.status.read_clock(peer.time, moment.before(peer.round_trip.unwrap_or_default()), moment);
         if let Some(round_trip) = peer.round_trip {
             inbox.status.measure(round_trip);
@@ -298,7 +299,8 @@ impl Connection {
     /// Encodes the releases that previous connections left undelivered, or else queued operations. Returns `false` if
     /// the next batch has to wait for a reply.
     fn encode_operations(&mut self, now: Instant, output: &mut BytesMut) -> bool {
-        let (window, in_flight) = (&mut self.window, self.pipeline.len());
+        let window = &mut self.window;
+        let in_flight = self.pipeline.len();
         let undelivered = self.link.inbox.take_earlier_releases(|count| window.allowed(count, in_flight, now));
         // Nothing may pass those releases, so only a reply can make room for another batch.
         let awaits_room = undelivered.as_ref().is_some_and(Vec::is_empty);
@@ -334,7 +336,8 @@ impl Connection {
             answered += self.window.target_delay();
         }
         let limit = self.pipeline.len() + allowed;
-        let (dialect, prefix) = (self.peer.dialect, &self.link.settings.keys.prefix);
+        let dialect = self.peer.dialect;
+        let prefix = &self.link.settings.keys.prefix;
         let mut out = Encoder { dialect, call: ScriptCall::Digest, prefix, output };
         while self.pipeline.len() + self.groups.len() < limit && out.output.len() < BATCH_BYTES {
             let Some(queued) = self.backlog.next() else { break };
@@ -445,7 +448,8 @@ impl Connection {
     /// Reports the number of unfinished operations and the congestion window to the link's submission queue, which uses
     /// them to limit new operations.
     fn publish_load(&mut self) {
-        let (inbox, unfinished) = (&self.link.inbox, self.resend.len() + self.refused.len());
+        let inbox = &self.link.inbox;
+        let unfinished = self.resend.len() + self.refused.len();
         inbox.set_waits_since((!self.pipeline.is_empty()).then_some(self.last_activity));
         let unanswered = self.pipeline.len() + self.backlog.len() + unfinished;
         if inbox.set_unanswered(unanswered, self.window.size() + unfinished) {
@@ -571,7 +575,9 @@ impl Connection {
     /// Updates the primary's voting state in `INFO`, and logs it if it has changed.
     fn report_status(&mut self) {
         let Link { settings, inbox, tried, .. } = &*self.link;
-        let (status, now, address) = (&inbox.status, inbox.clock.now(), &settings.locator);
+        let status = &inbox.status;
+        let now = inbox.clock.now();
+        let address = &settings.locator;
         let (votes, is_beginning) = match &settings.members {
             Some(members) => members.read(|known| (known.votes(settings.node, now), known.is_beginning(settings.node))),
             None => (Ok(()), false),

@@ -186,7 +186,8 @@ impl Calls {
 
     /// Returns the indexes of the operations of each call.
     pub(crate) fn ranges(self) -> impl Iterator<Item = Range<usize>> {
-        let (mut ends, mut start) = (self.0, 0);
+        let mut ends = self.0;
+        let mut start = 0;
         iter::from_fn(move || {
             let end = (ends != 0).then(|| ends.trailing_zeros() as usize)?;
             ends &= ends - 1;

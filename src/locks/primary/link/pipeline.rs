@@ -196,7 +196,8 @@ impl Pipeline {
     /// commands of its own before those calls; its final reply is one element of its call's array reply.
     pub(crate) fn push_group(&mut self, group: Drain<'_, Queued>, calls: Calls) {
         let Some(first) = group.as_slice().first() else { return };
-        let (operations, before) = (group.len(), first.operation.exchange().reply_count(self.dialect) - 1);
+        let operations = group.len();
+        let before = first.operation.exchange().reply_count(self.dialect) - 1;
         self.put(Written::Group { calls, before }, calls.ranges().count());
         let earliest = group.as_slice().iter().filter_map(|queued| queued.deadline).min();
         self.note_operations(operations, operations * before, earliest);
@@ -360,7 +361,8 @@ impl Pipeline {
     /// the server rejected a call.
     fn ungroup(&mut self, calls: Calls, before: usize) -> Event {
         let mut own: Vec<Answer> = self.answers.drain(..self.answers.len().min(calls.operations() * before)).collect();
-        let (mut shares, mut event) = (Vec::new(), Event::Noted);
+        let mut shares = Vec::new();
+        let mut event = Event::Noted;
         for call in calls.ranges() {
             let answer = self.answers.pop_front().unwrap_or(Answer::Null);
             let of_call = groups::shares(answer, call.len()).unwrap_or_else(|errors| {

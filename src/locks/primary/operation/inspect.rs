@@ -32,7 +32,8 @@ impl Exchange for Inspect {
     }
 
     fn complete(&mut self, mut replies: Replies<'_>) -> Completion {
-        let (get, pttl) = (replies.next(), replies.next());
+        let get = replies.next();
+        let pttl = replies.next();
         replies.cast(&mut self.ticket, read(get, &pttl));
         Completion::Done
     }

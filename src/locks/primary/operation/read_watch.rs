@@ -37,7 +37,8 @@ impl Exchange for ReadWatch {
     }
 
     fn complete(&mut self, mut replies: Replies<'_>) -> Completion {
-        let (watched, changed) = (raise::read(&replies.next()), raise::read(&replies.next()));
+        let watched = raise::read(&replies.next());
+        let changed = raise::read(&replies.next());
         let vote = watched.and_then(|watched| Ok(WatchVote::Counters { watched, changed: changed? }));
         replies.cast(&mut self.ticket, vote);
         Completion::Done

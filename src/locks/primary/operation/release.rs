@@ -159,7 +159,8 @@ impl Exchange for Release {
     }
 
     fn pending_release(&self) -> Option<PendingRelease> {
-        let (resource, token) = (self.resource.clone(), self.token.clone());
+        let resource = self.resource.clone();
+        let token = self.token.clone();
         // A retry may come at any time, so it must not restart the ttl.
         let successor =
             self.successor.as_ref().map(|next| Box::new(Successor { token: next.token.clone(), ttl: None }));

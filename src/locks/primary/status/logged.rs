@@ -20,7 +20,8 @@ struct Entries {
 impl Logged {
     /// Records that a link has entered `state`. Returns `false` if another link has just reported the same state.
     pub(crate) fn is_new_state(&self, state: impl Into<String>) -> bool {
-        let (state, mut entries) = (state.into(), self.entries());
+        let state = state.into();
+        let mut entries = self.entries();
         let is_new = entries.state != state;
         entries.state = state;
         is_new
@@ -29,7 +30,8 @@ impl Logged {
     /// Records what a handshake has found, such as a missing permission. Returns `false` if another handshake has found
     /// the same since a connection was last lost.
     pub(crate) fn is_new_finding(&self, finding: impl Into<String>) -> bool {
-        let (finding, mut entries) = (finding.into(), self.entries());
+        let finding = finding.into();
+        let mut entries = self.entries();
         let is_new = entries.findings.len() < MAX_FINDINGS && !entries.findings.contains(&finding);
         entries.findings.extend(is_new.then_some(finding));
         is_new

@@ -230,7 +230,8 @@ fn few_votes(primaries: &[Voter<'_>], voters: &[Voter<'_>], quorum: usize) -> Op
     if let Some(Voter { name, why_not, .. }) = primaries.iter().find(|primary| primary.is_joining) {
         return Some(format!("{name} does not vote yet ({why_not}); wait until it does"));
     }
-    let (voting, total) = (voters.len(), primaries.len());
+    let voting = voters.len();
+    let total = primaries.len();
     if voting <= quorum {
         let remedy = match primaries.iter().find(|primary| !primary.votes) {
             Some(Voter { name, why_not, .. }) => format!("first repair {name} ({why_not})"),
@@ -258,7 +259,8 @@ fn shared_host(voters: &[Voter<'_>], quorum: usize) -> Option<String> {
 fn crowding<'a>(voters: &[Voter<'a>], quorum: usize, place: impl Fn(&Voter<'a>) -> &'a str) -> Option<String> {
     voters.iter().map(&place).find_map(|crowded| {
         let names: Vec<&str> = voters.iter().filter(|voter| place(voter) == crowded).map(|voter| voter.name).collect();
-        let (there, voting) = (names.len(), voters.len());
+        let there = names.len();
+        let voting = voters.len();
         (voting - there < quorum).then(|| {
             let names = names.join(", ");
             format!(

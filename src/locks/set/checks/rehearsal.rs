@@ -113,7 +113,8 @@ impl Primaries {
 
     /// Permissions may have changed since the handshake.
     async fn try_commands(&self, Settings { node, keys, silence_timeout, .. }: &Settings) -> Result<(), String> {
-        let (key, script) = (&keys.trial[..], &TRIAL);
+        let key = &keys.trial[..];
+        let script = &TRIAL;
         let commands: [&[&[u8]]; 6] = [
             &[b"SET", key, b"0", b"XX"],
             &[b"DEL", key],

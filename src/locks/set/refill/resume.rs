@@ -37,7 +37,8 @@ impl Attempt<'_> {
         refuse_inner_sets(&names)?;
         names.retain(|name| is_record(name));
         while !names.is_empty() {
-            let (read, mut edits) = (self.read(self.node, &names).await?, Vec::new());
+            let read = self.read(self.node, &names).await?;
+            let mut edits = Vec::new();
             for (name, stored) in take_read(&mut names, read) {
                 let is_foreign = self.first_foreign(&name, std::slice::from_ref(&stored)).is_some();
                 let Some(more) = prolonged(stored, self.order.quarantine).filter(|_| !is_foreign) else {

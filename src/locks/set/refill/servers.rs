@@ -426,7 +426,8 @@ impl RefillWire {
 
     /// Logs why the primary is not being refilled, unless the reason is the same as last time.
     fn log_error(&self, error: &RefillError) {
-        let (primary, reason) = (self.address(self.node), error.to_string());
+        let primary = self.address(self.node);
+        let reason = error.to_string();
         if self.session().logged.replace(reason.clone()).as_ref() == Some(&reason) {
             return;
         }
@@ -490,7 +491,8 @@ impl RefillWire {
         }
         let prefix = &self.keys(node).prefix;
         let pattern = [&escaped(prefix)[..], b"*"].concat();
-        let (cursor, count) = (cursor.to_string(), scan.page_size.to_string());
+        let cursor = cursor.to_string();
+        let count = scan.page_size.to_string();
         let command = encoded(&[b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()]);
         let page = |answer| {
             let Ok([Answer::Bulk(next), Answer::Array(keys)]) = <[Answer; 2]>::try_from(elements(answer)) else {

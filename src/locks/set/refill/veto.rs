@@ -32,7 +32,8 @@ pub(crate) const VETO_UPSTREAM: &[u8] = b"upstream";
 /// Writes the `refill: off` veto on one primary, and writes it again whenever that primary may have lost its data.
 /// Never returns.
 pub(crate) async fn publish_off(settings: Settings, members: Arc<SharedMembers>) {
-    let (key, wake) = (settings.keys.full(VETO_KEY), members.subscribe());
+    let key = settings.keys.full(VETO_KEY);
+    let wake = members.subscribe();
     let mut published = None;
     loop {
         let epoch = members.read(|known| known.epoch_of(settings.node));

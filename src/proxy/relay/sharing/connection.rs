@@ -129,7 +129,8 @@ impl SharedConnection {
         if self.is_over() {
             return None;
         }
-        let (number, inbox) = (NUMBERS.fetch_add(1, Ordering::Relaxed), Arc::new(ClientInbox::new(&self.unread)));
+        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
+        let inbox = Arc::new(ClientInbox::new(&self.unread));
         queue.inboxes.insert(number, Arc::clone(&inbox));
         Some(ConnectionShare { number, shared: Arc::clone(self), inbox })
     }
@@ -341,12 +342,15 @@ impl SharedTask {
 
     /// Runs the I/O loop of a shared upstream connection. Returns `Ok` once no client uses the connection any more.
     async fn serve(&self) -> io::Result<()> {
-        let (shared, settings) = (&*self.shared, &self.shared.settings);
-        let (mut output, mut replies) = (BytesMut::new(), SharedReplies::new());
+        let shared = &*self.shared;
+        let settings = &self.shared.settings;
+        let mut output = BytesMut::new();
+        let mut replies = SharedReplies::new();
         let mut read_since_yield = 0;
         let mut outdated = pin!(timeout(settings.lifetime, shared.attachment.retired()));
         // One timer serves all requests: a reply is overdue if nothing was received between two ticks.
-        let (mut stall_timer, mut silent_checks) = (pin!(sleep(settings.stall_timeout)), 0);
+        let mut stall_timer = pin!(sleep(settings.stall_timeout));
+        let mut silent_checks = 0;
         loop {
             if output.is_empty() {
                 self.take_requests(&mut output, &mut replies);
@@ -363,8 +367,8 @@ impl SharedTask {
                 read_since_yield = 0;
                 yield_now().await;
             }
-            let (is_idle, is_draining) =
-                (output.is_empty() && replies.pending.is_empty(), shared.is_over.load(Ordering::Acquire));
+            let is_idle = output.is_empty() && replies.pending.is_empty();
+            let is_draining = shared.is_over.load(Ordering::Acquire);
             let has_no_clients = (is_idle || is_draining) && shared.clients() == 0;
             if has_no_clients && is_idle && (is_draining || self.is_needed_as_spare()) && self.end_if_unused() {
                 return Ok(());
@@ -493,7 +497,8 @@ pub(crate) struct SharedReplies {
 
 impl SharedReplies {
     pub(crate) fn new() -> Self {
-        let (scanner, pending) = (ReplyScanner::new(SHARED_NESTING), VecDeque::new());
+        let scanner = ReplyScanner::new(SHARED_NESTING);
+        let pending = VecDeque::new();
         Self { pending, bytes: BytesMut::new(), scanned: 0, scanner, reply_length: 0 }
     }
 
@@ -513,7 +518,8 @@ impl SharedReplies {
     /// pieces as it arrives.
     pub(crate) fn deliver(&mut self) -> io::Result<()> {
         // `begin..end` is the undelivered data for the client at the front of `pending`.
-        let (mut begin, mut end) = (0, 0);
+        let mut begin = 0;
+        let mut end = 0;
         while let Some(rest) = self.bytes.get(self.scanned..).filter(|rest| !rest.is_empty()) {
             let scan = self.scanner.scan(rest).map_err(io::Error::other)?;
             self.scanned += scan.consumed;

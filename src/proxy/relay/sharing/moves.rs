@@ -79,7 +79,8 @@ impl Moves {
     /// wait and do not overtake its request. Returns `None`, and registers nothing, if clients have recently spent too
     /// much time on such waits.
     fn begin(&self) -> Option<Arc<Move>> {
-        let (mut state, now) = (self.state(), Instant::now());
+        let mut state = self.state();
+        let now = Instant::now();
         if state.replenished_at >= now + MOVE_WAIT_BURST * MOVE_WAIT_FRACTION {
             return None;
         }

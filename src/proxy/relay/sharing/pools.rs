@@ -36,8 +36,8 @@ pub(crate) struct Pools {
 
 impl Pools {
     pub(crate) fn new(counters: &Arc<Counters>) -> Self {
-        let (unread, handshake_permits) =
-            (UnreadReplies::new(Arc::clone(counters)).into(), Semaphore::new(CONCURRENT_HANDSHAKES).into());
+        let unread = UnreadReplies::new(Arc::clone(counters)).into();
+        let handshake_permits = Semaphore::new(CONCURRENT_HANDSHAKES).into();
         Self { by_options: DashMap::new(), unread, named: 0.into(), handshake_permits }
     }
 

@@ -65,7 +65,8 @@ impl Logins {
         let mut entry = self.all.entry(credentials.clone()).or_default();
         entry.upgrade().unwrap_or_else(|| {
             let (lacks_info, is_refused, reserve, returned) = Default::default();
-            let (credentials, slots) = (credentials.clone(), Arc::clone(&self.slots));
+            let credentials = credentials.clone();
+            let slots = Arc::clone(&self.slots);
             let login = Arc::new(Login { credentials, lacks_info, is_refused, reserve, returned, slots });
             *entry = Arc::downgrade(&login);
             login
@@ -100,7 +101,8 @@ impl Login {
     /// stops accepting its password. If the limit on spares (`SPARES_PER_LOGIN` or `SPARE_CONNECTIONS`) is reached,
     /// closes it instead, unless the server already refuses the password, so that it could not be replaced.
     pub(crate) fn keep(&self, socket: Socket, attachment: Attachment, options: ConnectOptions) {
-        let (mut reserve, slots) = (self.reserve(), Arc::clone(&self.slots).try_acquire_owned().ok());
+        let mut reserve = self.reserve();
+        let slots = Arc::clone(&self.slots).try_acquire_owned().ok();
         let is_wanted = !self.credentials.0.is_empty() && reserve.len() < SPARES_PER_LOGIN && slots.is_some();
         if is_wanted || self.is_refused() {
             let server = Conversation::new(socket, PRIMARY_REPLY_BYTES, SHARED_NESTING);

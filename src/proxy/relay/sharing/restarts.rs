@@ -42,7 +42,8 @@ impl Upstreams {
         if !self.is_sharing {
             return pending().await;
         }
-        let (own, mut chosen) = (self.logins.of(&Credentials::default()), self.chosen.subscribe());
+        let own = self.logins.of(&Credentials::default());
+        let mut chosen = self.chosen.subscribe();
         loop {
             if let Ok((generation, server)) = self.server().await {
                 tokio::select! {
@@ -184,7 +185,8 @@ impl Upstreams {
         let is_new = self.chosen.send_if_modified(|chosen| {
             let is_current = chosen.generation == generation;
             if is_current {
-                (chosen.generation, chosen.run) = (generation + 1, run);
+                chosen.generation = generation + 1;
+                chosen.run = run;
             }
             is_current
         });

@@ -207,7 +207,8 @@ impl Peers {
     fn receive(self: &Arc<Self>, sender: u64, message: &Bytes) -> Option<()> {
         let mut words = message.splitn(3, |byte| *byte == b' ');
         let id = u64::from_str_radix(str::from_utf8(words.next()?).ok()?, 16).ok()?;
-        let (kind, content) = (words.next()?, words.next()?);
+        let kind = words.next()?;
+        let content = words.next()?;
         let mut state = self.state();
         if state.seen.contains(&(sender, id)) {
             return None;

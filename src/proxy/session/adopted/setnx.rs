@@ -155,7 +155,8 @@ impl SetnxLocks {
     }
 
     async fn read(&self, grant: &SetnxGrant) -> SetnxState {
-        let (code, started) = (LockCode::value_and_expiry(grant.resource.clone()), Instant::now());
+        let code = LockCode::value_and_expiry(grant.resource.clone());
+        let started = Instant::now();
         let Ok(served) = self.coordinator.serve(&code, grant.max_ttl, &Arc::default()).await else {
             return SetnxState::Unknown;
         };

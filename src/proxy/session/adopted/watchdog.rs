@@ -34,7 +34,8 @@ pub(super) async fn renew(
         timeout_at(deadline, upstream.get()),
     );
     let relayed = relayed.ok().flatten().unwrap_or_default();
-    let (mut adopted, mut relayed) = (adopted.into_iter(), results_in(&relayed));
+    let mut adopted = adopted.into_iter();
+    let mut relayed = results_in(&relayed);
     let mut replies = is_adopted.into_iter().map(|is_adopted| {
         let renewal = if is_adopted { adopted.next() } else { relayed.next().map(Ok) };
         let is_held = renewal.unwrap_or_else(|| Err("the upstream has not renewed a lock that is not adopted".into()));
@@ -52,7 +53,8 @@ async fn renew_adopted(
     service: &Arc<Service>,
     deadline: Instant,
 ) -> Renewal {
-    let (service, key) = (Arc::clone(service), shown(code.resource.as_bytes()));
+    let service = Arc::clone(service);
+    let key = shown(code.resource.as_bytes());
     // A task of its own, because a proposal must not be cancelled when the reply is due.
     let renewal = tokio::spawn(async move {
         let presence = Arc::<ClientPresence>::default();

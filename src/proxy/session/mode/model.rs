@@ -373,7 +373,9 @@ pub(in crate::session) fn follow(script: &[u8]) {
 }
 
 fn follow_arbitrary_replies(script: &[u8]) {
-    let (mut mode, mut has_barrier, mut rest) = (Mode::default(), false, script);
+    let mut mode = Mode::default();
+    let mut has_barrier = false;
+    let mut rest = script;
     while let Some((letter, after)) = rest.split_first() {
         rest = after;
         let names = u64::from(rest.first().filter(|next| next.is_ascii_digit()).map_or(1, |digit| digit - b'0'));

@@ -285,7 +285,8 @@ impl UpstreamRelay {
     /// Handles a complete request that was intercepted because of an adopted lock. Returns the event for the session,
     /// or `None` if the request must first wait for the upstream.
     pub(super) fn take_lock_code(&mut self, session: &SessionView<'_>, words: &[Bytes]) -> Option<RelayEvent> {
-        let (service, name) = (session.service, shown(words.first()?).to_ascii_lowercase());
+        let service = session.service;
+        let name = shown(words.first()?).to_ascii_lowercase();
         let adopt = service.adopt.as_ref()?;
         self.survey_pending(words, adopt, service);
         // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
@@ -365,7 +366,8 @@ impl UpstreamRelay {
         use TransactionStage::{Aborted, Queuing, Watching};
         let mut transaction = self.transaction.take().unwrap_or_default();
         let Some(watched) = transaction.watched() else { return read().map(standalone_event) };
-        let (resource, watch) = (watched.resource.clone(), watched.watch.clone());
+        let resource = watched.resource.clone();
+        let watch = watched.watch.clone();
         let is_watched = resource.as_bytes() == key;
         let taken = match (transaction.stage, name, words.len()) {
             // Any → none.
@@ -467,7 +469,8 @@ impl UpstreamRelay {
 /// so that the client loads the script again. Otherwise the upstream would report it as loaded, and the proxy, which
 /// needs its text, would return `NOSCRIPT` inside a transaction, where a library cannot recover.
 fn prepare_script_command(bytes: &mut [u8], head: &Head, scripts: &ScriptTexts) -> bool {
-    let (mut words, mut unknown) = (Words::of(bytes), Vec::new());
+    let mut words = Words::of(bytes);
+    let mut unknown = Vec::new();
     loop {
         match words.next(usize::MAX) {
             NextWord::Incomplete => return false,
@@ -493,7 +496,8 @@ fn prepare_script_command(bytes: &mut [u8], head: &Head, scripts: &ScriptTexts) 
 pub(in crate::session) fn elements_of(reply: &[u8], nesting: usize) -> Option<Vec<Bytes>> {
     let [b'*', b'0'..=b'9', ..] = reply else { return None };
     let mut rest = Bytes::copy_from_slice(reply.splitn(2, |byte| *byte == b'\n').nth(1)?);
-    let (mut scanner, mut elements) = (ReplyScanner::new(nesting), Vec::new());
+    let mut scanner = ReplyScanner::new(nesting);
+    let mut elements = Vec::new();
     while !rest.is_empty() {
         let length = scanner.scan(&rest).ok()?.consumed;
         elements.push(rest.split_to(length));

@@ -67,7 +67,8 @@ impl UpstreamRelay {
         self.background_requests.clear();
         self.client_id = ClientId::Unknown;
         self.mark = WaitMark::Missing;
-        (self.deadline, self.keep_alive) = (None, None);
+        self.deadline = None;
+        self.keep_alive = None;
         self.recheck_gate = true;
         errors.map(RelayEvent::ReplyEncoded)
     }
@@ -376,7 +377,8 @@ impl UpstreamRelay {
             return;
         }
         let id = self.client_id;
-        let (unblocker, upstreams) = (Arc::clone(unblocker), Arc::clone(&self.upstreams));
+        let unblocker = Arc::clone(unblocker);
+        let upstreams = Arc::clone(&self.upstreams);
         self.unblocking = Some(Box::pin(async move {
             let ClientId::Known(id) = id else { return false };
             let is_unblockable = timeout(LINGERING_CLOSE, unblocker.unblock(upstreams, id)).await.unwrap_or(false);

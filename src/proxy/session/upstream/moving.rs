@@ -225,8 +225,11 @@ impl UpstreamRelay {
             let options = ConnectOptions { version: self.mode.version(), credentials, database, ..Default::default() };
             self.lines.release(&self.upstreams, line, options);
         }
-        (self.client_id, self.mark) = (ClientId::Unknown, WaitMark::Missing);
-        (self.deadline, self.keep_alive, self.monitor_filter) = (None, None, None);
+        self.client_id = ClientId::Unknown;
+        self.mark = WaitMark::Missing;
+        self.deadline = None;
+        self.keep_alive = None;
+        self.monitor_filter = None;
     }
 
     /// Tracks the client's credentials and database, to replay them on another upstream connection. Called for a

@@ -42,7 +42,8 @@ impl UpstreamRelay {
             if self.send_len > 0 {
                 client.input.clear();
             }
-            (self.send_len, self.internal_requests) = (0, BytesMut::new());
+            self.send_len = 0;
+            self.internal_requests = BytesMut::new();
         }
     }
 
@@ -449,7 +450,8 @@ impl ReplyBuffer {
     /// so that they can be counted. Returns the number of bytes read.
     pub(super) fn read_and_discard(&mut self, line: &mut Line, mut answered: impl FnMut(u8)) -> io::Result<usize> {
         self.bytes.clear();
-        (self.deliverable_len, self.scanned_len) = (0, 0);
+        self.deliverable_len = 0;
+        self.scanned_len = 0;
         let count = self.read_from(line, OUTPUT_CHUNK_BYTES)?;
         while let Ok(Some(kind)) = self.next_end() {
             answered(kind);

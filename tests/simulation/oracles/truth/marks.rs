@@ -208,7 +208,8 @@ impl World {
     /// "A proxy that was cut off meanwhile may quarantine that primary again when it returns."
     pub(crate) fn records_loss_late(&self, index: usize, process: usize) -> bool {
         let Process { sight, started, settings, .. } = &self.processes[process];
-        let (member, back_at) = (self.truth.sets[settings.set].members[index], sight.slow_at[index]);
+        let member = self.truth.sets[settings.set].members[index];
+        let back_at = sight.slow_at[index];
         let steps = self.truth.steps.iter().filter(|it| it.by > 0 && it.members.has(index)).map(|it| it.at);
         let left_at = back_at.saturating_sub(sight.outage[index]);
         let has_missed = |at: Ms| *started < at && at <= back_at && left_at < at + NOTICING;

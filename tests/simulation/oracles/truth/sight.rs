@@ -44,7 +44,8 @@ impl Process {
 
 impl World {
     pub(super) fn sight(&self, process: &Process) -> Sight {
-        let (mut sight, set) = (process.sight, &self.truth.sets[process.settings.set]);
+        let mut sight = process.sight;
+        let set = &self.truth.sets[process.settings.set];
         let round_trip = |member: usize| self.round_trip(process.host, self.masters[member]) + 2 * self.setup.jitter;
 
         sight.answering = (set.listed & process.configured).filter(|member| {
@@ -89,7 +90,8 @@ impl World {
     }
 
     fn answers(&self, proxy: Host, member: usize) -> bool {
-        let (master, path) = (self.masters[member], self.network.path(proxy, self.masters[member]));
+        let master = self.masters[member];
+        let path = self.network.path(proxy, self.masters[member]);
         let is_found = match self.setup.discovery[member] {
             Discovery::Address | Discovery::OneShard => !self.is_replaced_and_running(member),
             Discovery::Name => self.network.name_server_down_until <= self.now,

@@ -58,7 +58,8 @@ impl World {
             let ages = self.serving(set).all(|it| members & self.truth.sets[set].listed & !it.sight.prompt == NONE);
 
             let step = &mut self.truth.steps[index];
-            (step.seen, step.age) = (step.seen.or(seen), step.age + if ages { elapsed } else { 0 });
+            step.seen = step.seen.or(seen);
+            step.age += if ages { elapsed } else { 0 };
         }
     }
 
@@ -69,7 +70,8 @@ impl World {
 
     /// Whether recent steps rule out every quorum of `process`, and exceed what it tolerates.
     pub(crate) fn is_after_large_step(&self, process: &Process) -> bool {
-        let (steps, set) = (self.recent_steps(process.settings.set), &self.truth.sets[process.settings.set]);
+        let steps = self.recent_steps(process.settings.set);
+        let set = &self.truth.sets[process.settings.set];
         let steady = steps.clone().fold(set.listed, |steady, step| steady & !step.members);
         let earlier = steps.clone().next().map_or(0, |step| step.earlier);
         let total: Ms = steps.map(|step| step.by.unsigned_abs() + process.sight.round_trip).sum();
