@@ -96,6 +96,7 @@ pub use self::server::{ServerId, process_of};
 use self::standing::Event;
 pub use self::tasks::{MarkerTask, Marks};
 pub use self::wait::{SetWait, WaitCause, Waiver};
+use crate::limits::{NAME_MOVE_TIME, SENTINEL_CONFIRMATION};
 use crate::lock::{Drift, Moment, NodeId, Quorum, SafetyBounds, Ttl};
 
 /// The configuration settings that determine whether a primary may vote.
@@ -237,8 +238,15 @@ impl Membership {
         self.has_changed = true;
     }
 
+    /// Records that another proxy finds the members by Sentinel or host name, and so may count a replaced server's votes.
+    pub fn allow_for_moves(&mut self) {
+        let confirmation = SENTINEL_CONFIRMATION.max(NAME_MOVE_TIME);
+        self.has_changed |= core::mem::replace(&mut self.rules.confirmation, confirmation) != confirmation;
+    }
+
     fn record_probe(&mut self, node: NodeId, probe: &Observation) {
         let now = probe.clock.answered;
+        self.note_gap(node, now);
         self.observe(node, probe);
 
         self.revise_clock_steps(node, probe.clock);

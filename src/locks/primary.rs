@@ -82,6 +82,10 @@ pub trait LockNode: Send + Sync + 'static {
 
     fn is_being_refilled(&self) -> bool;
 
+    fn refuses_writes(&self) -> bool {
+        false
+    }
+
     /// How long the primary has sent nothing while requests to it were outstanding.
     fn silent_for(&self) -> Duration;
 

@@ -387,7 +387,7 @@ impl Primary {
 
     /// The state that operators see.
     fn shown_state(&self) -> PrimaryState {
-        if self.settings.write_refusal.get().is_some() { PrimaryState::Down } else { self.state() }
+        if self.refuses_writes() { PrimaryState::Down } else { self.state() }
     }
 
     /// Whether it has lost its data, and nothing is known to prevent its refill.
@@ -527,6 +527,10 @@ impl LockNode for Primary {
 
     fn is_being_refilled(&self) -> bool {
         self.state() == PrimaryState::Quarantined && matches!(self.refill_status(), Some(RefillStatus::Running(_)))
+    }
+
+    fn refuses_writes(&self) -> bool {
+        self.settings.write_refusal.get().is_some()
     }
 
     fn silent_for(&self) -> Duration {

@@ -5,9 +5,9 @@
 //!   gained at most [`CLOCK_GAIN`], this proxy holds each grant back by that gain, so that the previous holder's validity
 //!   has ended. If they have gained more, it ignores their votes. Either lasts as long as a quarantine.
 //!
-//! A proxy that starts later cannot see the step. So those that saw it store it, and a [`StoredStep`] binds only a proxy that
-//! has not read that server process before. A proxy whose own clock is at fault therefore disturbs no running one, and
-//! a running one can refute it: see `clock_doubts`.
+//! A proxy that starts later cannot see the step, and one that was away may not. So those that saw it store it, and a
+//! [`StoredStep`] binds only a proxy that has not read that server process before, or has just had a *gap* in its readings. A
+//! proxy whose own clock is at fault therefore disturbs none that kept watching, and those refute it: see `clock_doubts`.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -16,7 +16,7 @@ use super::clock_doubts::{Doubt, StepSpan};
 use super::clock_watch::{ClockReading, ClockWatch, Gain, RESOLUTION};
 use super::peer::KnownPrimary;
 use super::{Membership, QuarantineReason, process_of};
-use crate::limits::{CLOCK_GAIN, MARKING_RETRY_DELAY};
+use crate::limits::{CLOCK_GAIN, CLOCK_STEP, MARKING_RETRY_DELAY, PROMPT_REPLY};
 use crate::lock::{Drift, Moment, NodeId, NodeSet};
 
 /// The stored gain of a clock that has stepped too far for its votes to count.
@@ -28,6 +28,8 @@ pub(super) struct KnownClock {
     pub(super) watch: ClockWatch,
     /// When the latest reading was requested.
     pub(super) read_at: Option<Moment>,
+    /// When the latest gap in the readings ended.
+    gap_ended: Option<Moment>,
     /// When it was seen to step, until that step has been classified.
     pub(super) step: Option<Moment>,
     gain: Gain,
@@ -79,6 +81,7 @@ impl KnownClock {
         Self {
             watch,
             read_at: None,
+            gap_ended: None,
             step: None,
             gain,
             ignored_until: None,
@@ -117,12 +120,48 @@ impl Membership {
 
     /// Records the step that the server `run` stores. A handshake must report it before its first probe.
     pub fn inherit_step(&mut self, node: NodeId, run: &str, step: StoredStep, now: Moment) {
+        if self.peers[node.index()].run.as_deref().map(process_of) != Some(process_of(run)) {
+            self.bind(node, step, now);
+        }
+    }
+
+    /// Whether the next probe must read the stored step. Another proxy stores it only once it has classified it.
+    pub fn may_have_missed_step(&self, node: NodeId, now: Moment) -> bool {
+        let stored_by = |ended| self.classification_deadline(ended).after(2 * self.rules.probe_interval);
+        self.has_gap(node, now) || self.peers[node.index()].clock.gap_ended.is_some_and(|ended| now < stored_by(ended))
+    }
+
+    /// Takes the step that such a probe has read.
+    pub fn observe_stored_step(&mut self, node: NodeId, step: StoredStep, now: Moment) {
+        let clock = &self.peers[node.index()].clock;
+        let has_watched = step.span.is_some_and(|span| clock.watch.is_steady_since(span.from_ms.saturating_mul(1_000)));
+        let is_being_classified = step.gain < INTOLERABLE && clock.step.is_some();
+        let is_allowed_for = step.gain <= self.grant_delay() + CLOCK_STEP;
+
+        if !has_watched && !is_being_classified && !is_allowed_for {
+            self.bind(node, step, now);
+            self.views.void(self.views.current);
+        }
+    }
+
+    /// Must precede each reading of the primary's clock.
+    pub(super) fn note_gap(&mut self, node: NodeId, now: Moment) {
+        if self.has_gap(node, now) {
+            self.peers[node.index()].clock.gap_ended = Some(now);
+        }
+    }
+
+    /// In a gap, a step can hide in the allowance for drift, or be set right again.
+    fn has_gap(&self, node: NodeId, now: Moment) -> bool {
+        let read_at = self.peers[node.index()].clock.read_at;
+        read_at.is_some_and(|at| now.since(at) > self.rules.probe_interval + PROMPT_REPLY)
+    }
+
+    fn bind(&mut self, node: NodeId, step: StoredStep, now: Moment) {
         let until = now.after(step.left + self.rules.drift.during(step.left));
         let most = step.gain.saturating_sub(self.grant_delay());
+
         let peer = &mut self.peers[node.index()];
-        if peer.run.as_deref().map(process_of) == Some(process_of(run)) {
-            return;
-        }
         if let Some(span) = step.span {
             peer.clock.add_doubt(span);
         }

@@ -7,7 +7,8 @@
 //! Another loss brings a new marker, and so ends it. Proxies up to 0.4 cannot read the marker, so it expires unless a newer
 //! one renews it. A copy without an expiry then shows that the server is still the member.
 //!
-//! Once a refill is possible, the member [leaves it](Membership::prepare_refill) as if it had lost its data again.
+//! Once a refill is possible and no proxy needs the grace period, the member [leaves it](Membership::prepare_refill) as if it
+//! had lost its data again.
 
 use core::time::Duration;
 
@@ -64,6 +65,11 @@ impl Membership {
         }
     }
 
+    /// Records whether the primary refuses writes. If so, it can store neither a renewal nor an incarnation.
+    pub fn set_refuses_writes(&mut self, node: NodeId, refuses: bool) {
+        self.has_changed |= core::mem::replace(&mut self.peers[node.index()].refuses_writes, refuses) != refuses;
+    }
+
     /// Records that a renewal which could reclaim its lock has found no quorum.
     pub fn want_grace(&mut self) {
         for peer in &mut self.peers {
@@ -73,7 +79,7 @@ impl Membership {
     }
 
     /// Whether members have lost their data, and the others that answer can neither grant a lock nor refill them.
-    pub(super) fn has_lost_majority(&self) -> bool {
+    pub fn has_lost_majority(&self) -> bool {
         let Some(members) = self.newest() else { return false };
 
         // Members that are only unreachable may return with their records.
@@ -81,7 +87,8 @@ impl Membership {
             return false;
         }
 
-        let unusable = self.members().filter(|peer| peer.standing.is_recovering() || peer.is_reached == Some(false));
+        let is_away = |peer: &KnownPrimary| peer.is_reached == Some(false) || peer.refuses_writes;
+        let unusable = self.members().filter(|peer| peer.standing.is_recovering() || is_away(peer));
         let usable = members.names().len() - unusable.count();
         let can_grant = usable >= self.quorum().needed();
         let can_refill = usable >= sources_needed(members);

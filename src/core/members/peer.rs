@@ -28,6 +28,8 @@ pub(super) struct KnownPrimary {
     pub(super) standing: Standing,
     /// Whether the primary is reachable; `None` until the first connection attempt has ended.
     pub(super) is_reached: Option<bool>,
+    /// Whether its latest probe's write was refused.
+    pub(super) refuses_writes: bool,
     /// The `run_id` of the primary's server process; `None` before the first connection.
     pub(super) run: Option<Arc<str>>,
     /// The latest read of this server process. It is kept while the primary is unreachable, as the best knowledge.
@@ -87,6 +89,7 @@ impl KnownPrimary {
             certain_name: name.clone(),
             name,
             is_reached: None,
+            refuses_writes: false,
             run: None,
             observation: None,
             epoch: None,

@@ -65,12 +65,13 @@ impl Membership {
         }
     }
 
-    /// Returns the plan for copying only the fencing counters to this primary, if a grace period or too few sources rule
-    /// a refill out. Counters only grow, so any sound or intact member may be copied at any time.
-    pub fn counters_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
+    /// Returns the plan for copying only the fencing counters to this primary, if it cannot be refilled.
+    /// Counters only grow, so any sound or intact member may be copied at any time.
+    pub fn counters_order(&self, node: NodeId, is_barred: bool, now: Moment) -> Option<RefillOrder> {
         let order = self.order(node, RefillKind::Copy, now).filter(|_| !self.carries_seal(node))?;
         let sources = self.sources(node, self.lacks_sound_sources(now), now);
-        (order.marker.is_in_grace || sources.len() < order.needed).then_some(RefillOrder { sources, ..order })
+        let has_no_refill = is_barred || order.marker.is_in_grace || sources.len() < order.needed;
+        has_no_refill.then_some(RefillOrder { sources, ..order })
     }
 
     /// Carries out a [`RefillKind::Prepare`], if that still applies. The new epoch and incarnation void whatever is in

@@ -97,6 +97,7 @@ impl Membership {
         let mut is_new = true;
         for node in quorum.nodes().filter(|node| self.peers[node.index()].is_reachable_and_read()) {
             match self.votes(node, now) {
+                Ok(()) if self.peers[node.index()].refuses_writes => {}
                 Ok(()) if self.has_lost_majority() => lefts.push(Duration::ZERO),
                 Ok(()) => return None,
                 Err(NoVoteReason::Quarantined(_, left)) if !self.is_beginning(node) => {

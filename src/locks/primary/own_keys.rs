@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
+use crate::limits::GRACE_RENEWAL;
 use crate::lock::Resource;
 use crate::primary::WallClock;
 use crate::primary::discovery::slot;
@@ -23,6 +24,10 @@ const STEP_KEY: &[u8] = b"redlock-proxy:repair:clock-step";
 const STEP_REPORT_KEY: &[u8] = b"redlock-proxy:repair:clock-report";
 /// The lasting copy of a grace period's marker.
 const GRACE_KEY: &[u8] = b"redlock-proxy:grace";
+/// A lease of the proxies that have no quorum without this member's grace period.
+pub(crate) const GRACE_NEEDED_KEY: &[u8] = b"redlock-proxy:repair:grace-needed";
+/// Shows that some proxy finds the members by Sentinel or host name.
+pub(crate) const MOVABLE_KEY: &[u8] = b"redlock-proxy:movable";
 pub(crate) const SEAL_KEY: &[u8] = b"redlock-proxy:seal";
 /// A key that never exists, on which trial commands find out what a server supports and permits.
 const TRIAL_KEY: &[u8] = b"redlock-proxy:trial";
@@ -130,6 +135,12 @@ impl OwnKeys {
             write_bulk([argument.as_ref()], &mut out);
         }
         out
+    }
+
+    /// The lease outlasts a late renewal of the marker.
+    pub(crate) fn encode_grace_needed(&self, out: &mut BytesMut) {
+        let lease_ms = (GRACE_RENEWAL * 5 / 2).as_millis().to_string();
+        encode_request(&[b"SET", &self.full(GRACE_NEEDED_KEY), b"1", b"PX", lease_ms.as_bytes()], out);
     }
 
     pub(crate) fn encode_step(&self, step: StoredStep, clock: WallClock, out: &mut BytesMut) {

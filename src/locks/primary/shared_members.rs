@@ -85,6 +85,8 @@ pub(crate) struct SharedMembers {
     watches_evictions: bool,
     /// The setting `reclaim`.
     pub(crate) reclaims: bool,
+    /// Whether this proxy finds a member by Sentinel or host name.
+    pub(crate) follows_moves: bool,
     counters: Arc<Counters>,
 }
 
@@ -109,6 +111,7 @@ impl SharedMembers {
             confirmation: config.primaries.iter().map(votes_when_replaced).max().unwrap_or_default(),
             trusts_disk: config.trust_disk,
         };
+        let follows_moves = !rules.confirmation.is_zero();
         let name =
             |it: &PrimaryAddress| it.name().and_then(Name::new).unwrap_or_else(|| Name::of_address(&it.to_string()));
         let names = config.primaries.iter().map(name).collect();
@@ -123,6 +126,7 @@ impl SharedMembers {
             grant_delay_us: 0.into(),
             watches_evictions: config.evictions == EvictionCheck::Quarantine,
             reclaims: config.reclaim,
+            follows_moves,
             standings: Mutex::new(known.standings().map(|(_, standing)| standing).collect()),
             known: Mutex::new(known),
             wakes: Mutex::default(),

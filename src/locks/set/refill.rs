@@ -159,6 +159,8 @@ pub enum RefillError {
     FewSources(usize, usize),
     #[error("more than {REFILL_DISPUTES} keys differ between the others, or are of other types")]
     Disputes,
+    #[error("a proxy that reaches too few members needs its grace period")]
+    GraceNeeded,
     #[error("a primary has changed meanwhile")]
     Changed,
     #[error("another proxy does it")]
@@ -334,7 +336,9 @@ impl Refiller {
     /// Has the target marked anew, unless its refill would then fail. The next attempt copies.
     async fn prepare(&self, order: &RefillOrder, members: &[NodeId]) -> Refilled<()> {
         if order.marker.is_in_grace {
+            self.set.check_grace_unneeded().await?;
             self.rehearse(members, order.quarantine, None).await?;
+            self.set.check_grace_unneeded().await?;
         } else {
             self.set.check_users(members).await?;
         }

@@ -113,8 +113,8 @@ pub(crate) struct Extending {
     lock: Option<Repairable>,
     /// The primaries that have reported the record absent, whether or not that counted.
     missing: NodeSet,
-    /// Whether one of them has lost no data since it could have had the record.
-    is_denied: bool,
+    /// Those of them that have lost no data since they could have had the record.
+    denying: NodeSet,
     is_extended: bool,
     /// Whether the last vote has completed the quorum, or has since found another primary to reclaim the lock on.
     should_reclaim: bool,
@@ -135,9 +135,12 @@ impl Extending {
 
     /// Whether a failed round permits a reclaim.
     fn permits_reclaim(&self) -> bool {
-        !self.is_denied
-            && self.deadline.is_some_and(|deadline| self.clock.now() < deadline)
-            && self.lock.as_ref().is_some_and(|lock| lock.coordinator.reclaims(&lock.token))
+        let Some(Repairable { coordinator, token, .. }) = &self.lock else { return false };
+
+        // A member that refuses writes lacks every lock that is newer than its fault, and counts as silent.
+        let may_have_ended = self.denying.iter().any(|node| !coordinator.nodes[node.index()].refuses_writes());
+        let is_valid = self.deadline.is_some_and(|deadline| self.clock.now() < deadline);
+        is_valid && !may_have_ended && coordinator.reclaims(token)
     }
 }
 
@@ -148,7 +151,9 @@ impl Count for Extending {
         if matches!(vote, ExtendVote::Lacking | ExtendVote::LackingInQuarantine) {
             self.missing.insert(node);
         }
-        self.is_denied |= vote == ExtendVote::Lacking;
+        if vote == ExtendVote::Lacking {
+            self.denying.insert(node);
+        }
         let was_decided = self.votes.is_decided();
         let is_late = vote == ExtendVote::Lacking && self.clock.now() > self.late_at;
         self.votes.handle_vote(node, if is_late { ExtendVote::Unknown } else { vote });
@@ -493,7 +498,7 @@ impl Coordinator {
             late_at: now.after(self.rules.node_timeout),
             lock: Some(Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: token.clone() }),
             missing: NodeSet::EMPTY,
-            is_denied: false,
+            denying: NodeSet::EMPTY,
             is_extended: false,
             should_reclaim: false,
             deadline,

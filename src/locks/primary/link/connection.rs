@@ -20,7 +20,7 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::groups::{Groups, write_alone};
-use super::handshake::{StaleConnections, is_primary, other_role, step_report, unix_micros};
+use super::handshake::{StaleConnections, is_primary, other_role, step_report, stored_step, unix_micros};
 use super::inbox::Backlog;
 use super::pipeline::{Event, Pipeline, Queued, earlier};
 use super::window::{Answered, Window};
@@ -29,8 +29,9 @@ use crate::clock;
 use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST, ROUND_MAX_DURATION, STALLED_SILENCE};
 use crate::log::text;
 use crate::primary::eviction::{self, READ_COUNT, READ_POLICY};
-use crate::primary::members::{MarkerTask, ServerId, process_of};
+use crate::primary::members::{Marker, MarkerTask, Membership, ServerId, process_of};
 use crate::primary::operation::{Cancelled, Encoder, ScriptCall};
+use crate::primary::own_keys::MOVABLE_KEY;
 use crate::primary::reason::{classify, sanitized_text, unexpected};
 use crate::primary::shared_members;
 use crate::primary::status::PrimaryState;
@@ -153,10 +154,7 @@ impl Connection {
             self.pipeline.push_probe(now);
             encode_request(&[b"SET", &self.link.settings.keys.trial, b"0", b"XX"], output);
             self.pipeline.push_trial();
-            if self.link.settings.members.is_some() {
-                encode_request(&[b"GET", &self.link.settings.keys.step_report], output);
-                self.pipeline.push_step_report();
-            }
+            self.probe_other_proxies(output);
         }
         let has_operations = self.backlog.len() > 0 || self.link.inbox.has_work();
         let may_continue = has_operations && self.encode_operations(now, output);
@@ -172,6 +170,27 @@ impl Connection {
         }
         let waiting = self.backlog.len() + usize::from(self.link.inbox.has_capacity_for_pending());
         self.window.allowed_with(self.link.inbox.extra(), waiting, self.pipeline.len(), now) > 0
+    }
+
+    /// Exchanges what other proxies know, and this one cannot see. It precedes the batch's operations, to which it applies.
+    fn probe_other_proxies(&mut self, output: &mut BytesMut) {
+        let Settings { members: Some(members), keys, node, .. } = &self.link.settings else { return };
+
+        if members.read(|known| known.may_have_missed_step(*node, self.link.inbox.clock.now())) {
+            encode_request(&[b"GET", &keys.step], output);
+            encode_request(&[b"GET", &keys.step_report], output);
+            encode_request(&[b"PTTL", &keys.step], output);
+            self.pipeline.push_stored_step();
+        }
+        encode_request(&[b"GET", &keys.step_report], output);
+        self.pipeline.push_step_report();
+
+        if members.follows_moves {
+            encode_request(&[b"SET", &keys.full(MOVABLE_KEY), b"1", b"NX"], output);
+        } else {
+            encode_request(&[b"GET", &keys.full(MOVABLE_KEY)], output);
+        }
+        self.pipeline.push_movable();
     }
 
     /// Handles a full socket send buffer: moves newly submitted operations to this connection's backlog, where they can
@@ -406,6 +425,11 @@ impl Connection {
                         [&written.marker, &written.members].map(|value| text(value.as_deref().unwrap_or_default()));
                     tracing::debug!(target: LOG_TARGET, primary = %settings.locator, marker, members = record, "marking");
                 }
+                let is_grace = written.marker.as_deref().and_then(Marker::parse).is_some_and(|it| it.is_in_grace);
+                if is_grace && members.reclaims && members.read(Membership::has_lost_majority) {
+                    settings.keys.encode_grace_needed(output);
+                    self.pipeline.push_marking();
+                }
                 settings.keys.encode_marking(&found, &written, carries_seal, output);
                 self.pipeline.push_marking();
                 self.has_marked = true;
@@ -476,7 +500,7 @@ impl Connection {
         }
         let discard_reason = self.check_batch(micros)?;
         let Link { settings, inbox, .. } = &*self.link;
-        let oldest_valid_view = settings.members.as_ref().map_or(0, |members| members.oldest_valid_view());
+        let mut oldest_valid_view = settings.members.as_ref().map_or(0, |members| members.oldest_valid_view());
         while let Some(event) = self.pipeline.settle(discard_reason.as_ref(), oldest_valid_view, now) {
             match event {
                 Event::Answered { release: true } => inbox.settled(),
@@ -493,7 +517,18 @@ impl Connection {
                 // The server may still be a primary: report its error rather than a wrong role.
                 Event::Probed(Answer::Error(error), _) => return Err(classify(&error)),
                 Event::Probed(role, _) => return Err(other_role(&role)),
-                Event::Tried(reply) => settings.write_refusal.record(&reply, &settings.locator, inbox.clock.now()),
+                Event::Tried(reply) => {
+                    settings.write_refusal.record(&reply, &settings.locator, inbox.clock.now());
+                    let refuses = settings.write_refusal.get().is_some();
+                    self.link.with_members(|known| known.set_refuses_writes(settings.node, refuses));
+                }
+                Event::Movable => _ = self.link.with_members(Membership::allow_for_moves),
+                Event::StoredStep(replies) => {
+                    if let (Some(members), Some(step)) = (&settings.members, stored_step(&replies)) {
+                        members.change(|known| known.observe_stored_step(settings.node, step, inbox.clock.now()));
+                        oldest_valid_view = members.oldest_valid_view();
+                    }
+                }
                 Event::StepReport(reply) => {
                     self.link.with_members(|known| {
                         known.observe_step_report(settings.node, step_report(&reply), inbox.clock.now());

@@ -173,12 +173,24 @@ async fn observe(wire: &mut Wire, settings: &Settings, clock: Clock, run: &str) 
 
 /// Completes the read of a stored clock step, whose value is `gain`.
 async fn read_step(wire: &mut Wire, keys: &OwnKeys, gain: Answer) -> Result<Option<StoredStep>, NoVoteReason> {
-    let Answer::Bulk(gain) = gain else { return Ok(None) };
-    // The ttl is read last, and so shows whether the step has just been refuted.
-    let span = step_report(&wire.ask(&[b"GET", &keys.step_report]).await?).and_then(StepReport::open_span);
-    let Answer::Integer(left) = wire.demand(&[b"PTTL", &keys.step]).await? else { return Err(unexpected()) };
+    if !matches!(gain, Answer::Bulk(_)) {
+        return Ok(None);
+    }
+
+    let report = wire.ask(&[b"GET", &keys.step_report]).await?;
+    let left @ Answer::Integer(_) = wire.demand(&[b"PTTL", &keys.step]).await? else { return Err(unexpected()) };
+    Ok(stored_step(&[gain, report, left]))
+}
+
+/// Parses a step's gain, its report and its ttl. That is read last, and so shows whether the step has just been refuted.
+pub(super) fn stored_step(answers: &[Answer; 3]) -> Option<StoredStep> {
+    let [Answer::Bulk(gain), report, Answer::Integer(left)] = answers else { return None };
     let millis = |number: i64| number.try_into().ok().map(Duration::from_millis);
-    Ok(parse_integer(&gain).and_then(millis).zip(millis(left)).map(|(gain, left)| StoredStep { gain, left, span }))
+    Some(StoredStep {
+        gain: millis(parse_integer(gain)?)?,
+        left: millis(*left)?,
+        span: step_report(report).and_then(StepReport::open_span),
+    })
 }
 
 pub(super) fn step_report(answer: &Answer) -> Option<StepReport> {

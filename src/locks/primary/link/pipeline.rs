@@ -66,6 +66,10 @@ enum Written {
     Trial,
     /// A probe's read of the report on a clock step.
     StepReport,
+    /// A probe's three reads of the step itself.
+    StoredStep,
+    /// A probe's read or write of the sign that the members can move.
+    Movable,
     /// A write of the marker.
     Marking,
 }
@@ -108,7 +112,9 @@ pub(crate) struct TailAnswers<'a> {
 #[derive(Debug)]
 pub(crate) enum Event {
     /// An operation has completed. `release` is `true` if it was a lock release, which then needs no further retry.
-    Answered { release: bool },
+    Answered {
+        release: bool,
+    },
     /// The primary set a lock record for an attempt that had already been abandoned.
     LateGrant,
     /// The server did not have this operation's Lua script (`NOSCRIPT`), so the operation must be resent with the
@@ -124,6 +130,9 @@ pub(crate) enum Event {
     Tried(Answer),
     /// The reply to a probe's read of the report on a clock step.
     StepReport(Answer),
+    StoredStep(Box<[Answer; 3]>),
+    /// Another proxy has stored that the members can move.
+    Movable,
     /// The primary rejected the write of its marker with this error.
     NotMarked(Bytes),
     /// The reply has been processed, and requires no further action from the connection.
@@ -220,6 +229,14 @@ impl Pipeline {
 
     pub(crate) fn push_step_report(&mut self) {
         self.put(Written::StepReport, 1);
+    }
+
+    pub(crate) fn push_stored_step(&mut self) {
+        self.put(Written::StoredStep, 3);
+    }
+
+    pub(crate) fn push_movable(&mut self) {
+        self.put(Written::Movable, 1);
     }
 
     pub(crate) fn push_trial(&mut self) {
@@ -344,6 +361,11 @@ impl Pipeline {
             Written::Probe(asked) => Event::Probed(answer(), now - asked),
             Written::Trial => Event::Tried(answer()),
             Written::StepReport => Event::StepReport(answer()),
+            Written::StoredStep => Event::StoredStep(Box::new([answer(), answer(), answer()])),
+            Written::Movable => match answer() {
+                Answer::Bulk(_) => Event::Movable,
+                _ => Event::Noted,
+            },
             Written::Marking => match answer() {
                 Answer::Error(error) => Event::NotMarked(error),
                 _ => Event::Noted,

@@ -1,10 +1,12 @@
 //! *Reclaim*: renews or releases a lock on a primary in its grace period.
 //!
 //! There an absent record may have been lost or released. So each lock gets a *note*, `held` or `ended`, which expires
-//! with the grace period. A release also leaves a tombstone. That outlasts every validity, because a raise of
+//! with the grace period, unless it is renewed. A release also leaves a tombstone. That outlasts every validity, because a raise of
 //! `max_ttl_ms` or a change of the members begins a new grace period, with new notes, although no data is lost.
 //!
 //! Each key gets a note too, which names the lock that was reclaimed there. A reclaim replaces any other lock's record.
+
+use std::time::Duration;
 
 use xxhash_rust::xxh64::xxh64;
 
@@ -74,12 +76,14 @@ impl Reclaim {
             ReclaimStep::Create(ttl, _) => ("create", ttl.as_millis()),
             ReclaimStep::End(_) => ("end", (grace.quarantine + SafetyBounds::ROUND).as_secs() * 1_000),
         };
+        // The quarantine may restart, so the notes of a held lock last at least as long as its record.
+        let life = if step == "end" { grace.left } else { grace.left.max(Duration::from_millis(ttl_ms)) };
         let kind = if self.token.is_shared() { "shared" } else { "exclusive" };
         for word in [&grace.marker, step.as_bytes(), self.token.as_bytes(), kind.as_bytes()] {
             out.bulk(word);
         }
         out.integer(ttl_ms);
-        out.integer((grace.left + SafetyBounds::ROUND).as_secs() * 1_000);
+        out.integer((life + SafetyBounds::ROUND).as_secs() * 1_000);
         out.integer(grace.is_intact.into());
     }
 }

@@ -132,6 +132,11 @@ impl Exchange for Repair {
             Answer::Error(error) => Err(classify(&error)),
             _ => Err(unexpected()),
         };
+
+        // A reclaimed lock may be on no quorum of sound members. Adopted locks are never reclaimed.
+        if matches!(vote, Ok(RepairVote::Present(_))) && Token::value_in(self.token.as_bytes()).is_none() {
+            replies.discard_reason.take_if(|reason| matches!(reason, NoVoteReason::InGrace(..)));
+        }
         replies.cast(&mut self.ticket, vote);
         Completion::Done
     }

@@ -46,6 +46,9 @@ for i, record in ipairs(batch.records(writing)) do
   elseif lock.is_new then
     batch.write('set', lock.keys[6], lock.token, 'px', lock.arguments[6])
     reclaimed[#reclaimed + 1] = lock
+  else
+    batch.write('set', lock.keys[6], lock.token, 'px', lock.arguments[6])
+    batch.write('set', lock.keys[2], 'held', 'px', lock.arguments[6])
   end
 end
 if #reclaimed == 0 then return results end

@@ -37,7 +37,12 @@ impl Refiller {
     }
 
     async fn copy_counters_from(&self, source: NodeId, order: &RefillOrder) -> Refilled<()> {
-        self.set.check_users(&[self.set.node, source]).await?;
+        // The counters are the proxy's own keys, so only `refill: off` forbids this.
+        match self.set.check_vetoes(&[self.set.node, source]).await {
+            Ok(()) | Err(RefillError::Upstream) => {}
+            Err(error) => return Err(error),
+        }
+
         let mut scan = Scan::new(source, REFILL_SCAN_BATCH);
         while !scan.is_done() {
             // A refill that has become possible copies the counters too.

@@ -88,7 +88,9 @@ impl RefillError {
                 "; give the sets different databases or prefixes or, if the other is abandoned, delete its keys that contain redlock-proxy:"
             }
             Self::Failed(..) => "; check that server and its ACL",
-            Self::FewSources(..) | Self::Disputes | Self::Changed | Self::Claimed(_) => "; try again",
+            Self::FewSources(..) | Self::Disputes | Self::GraceNeeded | Self::Changed | Self::Claimed(_) => {
+                "; try again"
+            }
         }
     }
 }

@@ -37,7 +37,7 @@ use crate::primary::link::pipeline::TailAnswers;
 use crate::primary::link::wire::Wire;
 use crate::primary::members::{Evictions, RefillKind, ServerId};
 use crate::primary::operation::Query;
-use crate::primary::own_keys::{MARKER_KEY, OwnKeys};
+use crate::primary::own_keys::{GRACE_NEEDED_KEY, MARKER_KEY, OwnKeys};
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::primary::shared_members::{SharedMembers, parse_observation};
 use crate::primary::{Marker, NoVoteReason, RefillOrder};
@@ -367,7 +367,7 @@ impl RefillWire {
     /// Fails if refills are forbidden by `refill: off` or because a primary is also an upstream, according to this
     /// proxy or to a veto key that another proxy stored on one of the `members`. Stores this proxy's own veto for the
     /// other proxies to read.
-    async fn check_vetoes(&self, members: &[NodeId]) -> Refilled<()> {
+    pub(super) async fn check_vetoes(&self, members: &[NodeId]) -> Refilled<()> {
         if self.mode == Refill::Off {
             self.veto(&[VETO_OFF]).await;
             return Err(RefillError::Off);
@@ -456,7 +456,20 @@ impl RefillWire {
     }
 
     pub(crate) fn counters_order(&self) -> Option<RefillOrder> {
-        self.members.read(|known| known.counters_order(self.node, self.clock.now()))
+        // After a failed request, the refill itself is retried.
+        let is_barred = self
+            .status()
+            .is_some_and(|it| is_barred(Some(&it)) && !matches!(it, RefillStatus::Blocked(RefillError::Failed(..))));
+        self.members.read(|known| known.counters_order(self.node, is_barred, self.clock.now()))
+    }
+
+    /// Fails while a proxy's holders depend on the target's grace period. They could not renew during its refill.
+    pub(super) async fn check_grace_unneeded(&self) -> Refilled<()> {
+        let get = encoded(&[b"GET", &self.keys(self.node).full(GRACE_NEEDED_KEY)]);
+        match bulk(self.request(self.node, "GET", &get).await?) {
+            Some(_) => Err(RefillError::GraceNeeded),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn prepare(&self, order: &RefillOrder) {

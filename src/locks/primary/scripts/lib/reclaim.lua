@@ -52,9 +52,9 @@ local function reclaim(keys, arguments)
     redis.call('del', key)
     found, reader_expiry = false, false
   end
-  if not is_reclaimed then redis.call('set', key_note, is_shared and kind or token, 'px', note_ttl) end
+  redis.call('set', key_note, is_shared and kind or token, 'px', note_ttl)
+  redis.call('set', note, 'held', 'px', note_ttl)
   if not found_note then
-    redis.call('set', note, 'held', 'px', note_ttl)
     redis.call('set', count, tonumber(redis.call('get', count) or 0) + 1, 'px', note_ttl)
   end
   if is_shared then
