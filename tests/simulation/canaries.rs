@@ -4,6 +4,7 @@
 //! operations that a [`node`] gets.
 
 mod node;
+mod reclaims;
 mod schedules;
 mod wire;
 
@@ -19,6 +20,18 @@ use crate::world::with;
 pub(crate) enum Canary {
     /// Half of the primaries count as a quorum.
     QuorumOfHalf,
+    /// A reclaim counts although the holder's previous validity has ended.
+    ValidityUnchecked,
+    /// A grace period begins while rounds still count lost votes.
+    GraceWithoutDelay,
+    /// A member votes for a reclaim without storing the record.
+    NothingStored,
+    /// A refill in progress continues in the grace period.
+    RefillContinues,
+    /// A refill begins in the grace period, without a new epoch.
+    RefillBegins,
+    /// A second loss does not restart the quarantine.
+    QuarantineContinues,
     /// A grant reports the TTL minus the drift allowance as its validity, ignoring the time that has
     /// elapsed.
     ValidityWithoutElapsed,
@@ -216,6 +229,14 @@ impl Canary {
             (Self::TombstoneIgnored, "reclaim") => ("redis.call('get', tombstone)", "nil"),
             (Self::TombstoneIgnored, "reclaim_many") => {
                 return source.replace("redis.call('get', tombstone)", "nil").replace(" and not tombstone", "");
+            }
+            (Self::NothingStored, "reclaim") => ("redis.call('set', key, token, 'px', ttl)", ""),
+            (Self::RefillContinues | Self::RefillBegins, "refill_write" | "refill_claim") => {
+                return source.replacen(
+                    " then return false end",
+                    " and not redis.call('get', KEYS[1]):find(' grace$') then return false end",
+                    1,
+                );
             }
             (Self::CountersNotCopied, "refill_write") => {
                 ("if kind == 'raise' then", "if kind == 'raise' then key = key .. ':lost'")

@@ -6,6 +6,8 @@ mod applications;
 mod contention;
 mod keeping;
 mod members;
+mod near_misses;
+mod returns;
 mod overload;
 mod programs;
 mod recovery;

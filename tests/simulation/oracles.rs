@@ -16,6 +16,7 @@ mod records;
 mod recovery;
 mod routine;
 mod truth;
+mod uncovered;
 
 use std::collections::BTreeMap;
 use std::fmt;

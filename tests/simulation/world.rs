@@ -70,7 +70,7 @@ pub(crate) struct World {
     pub(crate) canary_memory: Memory,
     origin: Instant,
     steps: u64,
-    traps: Vec<Trap>,
+    pub(crate) traps: Vec<Trap>,
     /// By time, and then in the order of their scheduling.
     agenda: BTreeMap<(Ms, u64), Due>,
     scheduled: u64,

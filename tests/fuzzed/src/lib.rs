@@ -12,30 +12,23 @@
 //! * [`command()`]: parsed commands round-trip and name the keys that the command table specifies; errors are one line.
 //! * [`lua()`]: a script's outcome depends only on what it read of its lock, it stays within its rights, and its reply
 //!   is bounded.
-//! * [`acquire()`], [`extend()`], [`release()`]: the verdict tables match an independent count of the votes.
 //! * [`fence()`]: a number is settled only where a quorum granted and accepted it, and drawn again only as the rules
 //!   say.
 //!
 //! A connection's upstream mode is private to the session, so its target is there, in `session::mode::model`.
 
-mod acquire;
 mod command;
-mod extend;
 mod fence;
 mod grammar;
 mod lua;
 mod pieces;
-mod release;
 mod reply;
 mod request;
 mod script;
 
-pub use acquire::acquire;
 pub use command::command;
-pub use extend::extend;
 pub use fence::fence;
 pub use lua::lua;
-pub use release::release;
 pub use reply::reply;
 pub use request::request;
 

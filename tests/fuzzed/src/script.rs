@@ -3,7 +3,7 @@
 //! A script begins with two digits: the number of primaries and the size of a quorum. A letter that concerns a primary
 //! is followed by its zero-based index. Whitespace and invalid input are skipped.
 
-use redlock_proxy::lock::{Drift, Moment, NodeId, Quorum, Ttl};
+use redlock_proxy::lock::{NodeId, Quorum};
 
 /// A cursor over fuzz input that encodes, as letters and digits, the primaries' votes and other events of one lock
 /// operation.
@@ -51,40 +51,5 @@ impl<'a> Script<'a> {
     /// Returns `None` if no digit is next.
     pub(crate) fn node(&mut self, quorum: Quorum) -> Option<NodeId> {
         self.digit().and_then(|index| NodeId::new(index % quorum.total()))
-    }
-}
-
-/// The simulated clock of one lock operation in a fuzz target, with the lock's ttl and clock drift allowance.
-#[derive(Debug)]
-pub(crate) struct Time {
-    pub(crate) started: Moment,
-    pub(crate) now: Moment,
-    pub(crate) ttl: Ttl,
-    pub(crate) drift: Drift,
-}
-
-const TTL_MS: u64 = 1_000;
-/// The clock drift allowance: 1 % of `TTL_MS`, plus 2 ms.
-const DRIFT_MS: u64 = 12;
-const STEP_MS: u64 = 110;
-
-impl Time {
-    pub(crate) fn begin() -> Self {
-        let started = Moment::from_micros(5_000_000);
-        let ttl = Ttl::from_millis(TTL_MS).expect("in range");
-        Self { started, now: started, ttl, drift: Drift::from_parts_per_million(10_000) }
-    }
-
-    /// Advances the clock by `steps` steps of about a tenth of the ttl, or by a microsecond if `steps` is 0.
-    pub(crate) fn pass(&mut self, steps: usize) {
-        let micros = if steps == 0 { 1 } else { steps as u64 * STEP_MS * 1_000 };
-        self.now = Moment::from_micros(self.now.as_micros() + micros);
-    }
-
-    /// Whether the lock has validity left: the ttl minus the elapsed time and the drift, both rounded up to
-    /// milliseconds.
-    pub(crate) fn has_validity(&self) -> bool {
-        let elapsed_ms = (self.now.as_micros() - self.started.as_micros()).div_ceil(1_000);
-        elapsed_ms + DRIFT_MS < TTL_MS
     }
 }

@@ -64,7 +64,7 @@ macro_rules! holds {
     )*};
 }
 
-holds!(request, reply, command, lua, acquire, extend, release, fence);
+holds!(request, reply, command, lua, fence);
 
 #[test]
 fn large_inputs_satisfy_the_properties() {

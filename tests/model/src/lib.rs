@@ -74,12 +74,10 @@
 
 mod action;
 mod outcomes;
-pub mod grace;
 pub mod membership;
 mod properties;
 mod rounds;
 pub mod refill;
-pub mod restarts;
 pub mod sharing;
 mod show;
 mod state;

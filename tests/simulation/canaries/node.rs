@@ -81,6 +81,7 @@ impl LockNode for Faulty {
         fn free_capacity() -> Option<usize>;
         fn grace() -> Option<Grace>;
         fn widen_window(extra: usize);
+        fn refuses_writes() -> bool;
         fn silent_for() -> Duration;
         fn notify_on_capacity(notify: Arc<Notify>);
         fn wall_clock(now: Moment) -> Option<WallClock>;

@@ -26,6 +26,7 @@ impl Canary {
     pub(crate) fn at_server(self, world: &mut World, id: usize, command: &Command<'_>) -> Option<Answer> {
         self.on_locks(world, id, command)
             .or_else(|| self.on_losses(world, id, command))
+            .or_else(|| self.on_grace(world, id, command))
             .or_else(|| self.on_reports(world, id, command))
             .or_else(|| self.on_disks(world, id, command))
     }
@@ -89,6 +90,30 @@ impl Canary {
             }
             // In the first one's schedule the record has expired, so again there is nothing to copy.
             (Self::TargetVotesAtOnce | Self::MaxTtlNotWaitedOut, _) if command.name() == "refill_claim" => {
+                Some(end_quarantine_after(world, id, command))
+            }
+            _ => None,
+        }
+    }
+
+    fn on_grace(self, world: &mut World, id: usize, command: &Command<'_>) -> Option<Answer> {
+        let connection = &world.network.connections[id];
+        let marker = world
+            .marker(connection.server, 0)
+            .filter(|it| it.state == MarkerState::Forgot && world.now > world.began)?
+            .clone();
+
+        match (self, &command.words[..]) {
+            (Self::GraceWithoutDelay, [b"GET", MARKER]) if world.truth.sets[0].records[connection.server].is_some() => {
+                world.answer(id, &Command::of(vec![b"SET", MARKER, &Marker { is_in_grace: true, ..marker }.encode()]));
+                None
+            }
+            // Its schedule holds up the refill's first write.
+            (Self::RefillBegins, [b"GET", MARKER]) if connection.proxy == FIRST_PROXY && !world.traps.is_empty() => {
+                Some(Answer::Bulk(Marker { is_in_grace: false, ..marker }.encode()))
+            }
+            // Its schedule begins with the first loss.
+            (Self::QuarantineContinues, [b"ROLE"]) if world.now > world.began + world.max_ttl + 1_000 => {
                 Some(end_quarantine_after(world, id, command))
             }
             _ => None,

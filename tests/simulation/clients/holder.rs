@@ -191,6 +191,8 @@ impl Actor {
         ttl: Ttl,
     ) -> Result<Renewed, String> {
         let validity = held.until().saturating_sub(now());
+        let is_unchecked = with(|world| world.setup.canary == Some(Canary::ValidityUnchecked));
+        let validity = if is_unchecked { crate::schedule::EVER } else { validity };
         let within = (renewal != Renewal::Plain && validity > 0).then(|| Duration::from_millis(validity));
 
         let may_resume = with(|world| !world.processes[proxy.process].settings.release_on_close);

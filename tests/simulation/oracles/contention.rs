@@ -210,7 +210,7 @@ impl World {
             ),
             (free_permits > waiters, Excuse::SparePermits),
             (is_remote && (waiter.is_troubled || later.is_troubled), Excuse::ProxyInTrouble),
-            (may_have_old_place, Excuse::DelayedNotice),
+            (may_have_old_place, Excuse::ProxyInTrouble),
         ])
         // Proxies that use different servers get none of each other's notices.
         .or(self

@@ -26,11 +26,9 @@ excuses! {
     ReplacedServers = "Replaced servers keep running behind a partition, and form a quorum there",
     OutdatedList = "[Changing the primaries](primaries.md#risks)",
 
-    RefilledLeftover = "A primary that the release has missed is a source of a [refill]",
-    RescuedLeftover = "The release has missed one primary, another does not answer, and a client uses the lock again",
+    MissedRelease = "The release has missed a primary",
     DelayedAcquire = "The network [delays the request that took the lock]",
     ReleaseLost = "A primary that ran the release loses its data",
-    Failback = "A [failback](#failover) returns to a server that the release has missed.",
     UnheardEnd = "a majority restarts before the previous holder has learned of that",
     CountersLost = "If a primary loses its data while no member with the last fencing token can be read",
 
@@ -47,7 +45,6 @@ excuses! {
     RepairMetRival = "A rival's attempt can defer it to the next renewal",
     EarlyExpiry = "As on one server, a lock may end early by the step.",
     LargerQuorum = "With a larger `quorum`, a lock that fewer members have is reported as not held.",
-    OnlyReplacedServer = "so is a lock that is newer than a failover, by a proxy that reaches only the replaced server",
     PreviousMembers = "the other side can go on granting locks under the previous members, which this side reports as not held",
     SessionStaysLost = "A session lock that its proxy could not renew stays lost on its connection",
     Overload = "More locks are requested than can be renewed | Renewals have priority",
@@ -59,7 +56,6 @@ excuses! {
     TakeOver = "Take-overs are excepted",
     SparePermits = "those that find more permits free than waiters ahead",
     ProxyInTrouble = "A proxy dies, stalls or loses its quorum",
-    DelayedNotice = "A notice that reaches it late can give an `OWNER` a previous place back",
     YoungProxy = "A proxy started less than a second ago",
     NoNotices = "A proxy may not publish or subscribe",
 

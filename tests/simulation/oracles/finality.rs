@@ -3,6 +3,7 @@
 use redlock_locks::lock::Token;
 
 use super::records::Record;
+use super::truth::RESUMPTION;
 use super::{Excuse, Key, Oracle};
 use crate::clients::Renewal;
 use crate::history::label;
@@ -38,12 +39,12 @@ impl World {
             let is_late = copy.from >= ended;
             let lost_at = self.truth.lost_at[copy.server % MEMBERS];
             Excuse::first([
-                (is_late && copy.is_from("refill_write") && copy.is_after_loss, Excuse::RefilledLeftover),
-                (is_late && copy.is_from("rescue") && self.has_missed_release(id), Excuse::RescuedLeftover),
+                (is_late && copy.is_from("refill_write") && copy.is_after_loss, Excuse::MissedRelease),
+                (is_late && copy.is_from("rescue") && self.has_missed_release(id), Excuse::MissedRelease),
                 (is_late && copy.is_from("acquire"), Excuse::DelayedAcquire),
                 (
                     copy.writer.is_some() && copy.from < self.truth.failed_over_at[copy.server % MEMBERS],
-                    Excuse::Failback,
+                    Excuse::MissedRelease,
                 ),
                 (
                     lost_at >= if copy.writer.is_none() { grant.started } else { ended }
@@ -85,14 +86,17 @@ impl World {
         let records = grant.keys.iter().flat_map(|key| self.ledger.locks[key].all_records());
         let mut reclaims = records.filter(|it| it.is_from("reclaim") && it.from >= grant.started);
         let is_unheard = |record: &Record| {
-            let reclaimed = self.ledger.grant_of(&record.value).map(|it| &self.ledger.grants[it]);
-            reclaimed.is_some_and(|it| {
-                !it.is_release_heard
-                    && it.ended.is_some_and(|at| {
-                        at < self.truth.sets[self.set_of(id)].members[record.server % MEMBERS].since
-                            + super::truth::RESUMPTION
-                    })
-            })
+            let Some(id) = self.ledger.grant_of(&record.value) else { return false };
+            let reclaimed = &self.ledger.grants[id];
+            let lost_at = self.truth.sets[self.set_of(id)].members[record.server % MEMBERS].since;
+            let is_forgotten = reclaimed.ended.is_some_and(|at| at < lost_at + RESUMPTION);
+
+            // A holder knows of its own release. Only another proxy, which renews its session, may not.
+            let is_session = self.ledger.request_of(id).client.renewal == Renewal::Session;
+            let is_known = reclaimed
+                .released_through
+                .is_some_and(|process| !is_session || record.writer.is_some_and(|by| by.process == process));
+            is_forgotten && !is_known && !reclaimed.is_release_heard
         };
         reclaims.any(is_unheard).then_some(Excuse::UnheardEnd)
     }

@@ -1,7 +1,7 @@
 //! "A holder that keeps renewing keeps its lock."
 //!
 //! While a renewal is due, this looks for a *chance*: a period in which it could have succeeded. A lock that is lost
-//! after a chance has no excuse.
+//! after a chance has no excuse. Nor has one that was renewed during a failure, and is lost although no other has begun.
 
 use super::records::Record;
 use super::truth::{PATIENCE, RESUMPTION};
@@ -14,6 +14,9 @@ use crate::world::{Process, TICK, World};
 
 /// "About 5.5 s after a majority is reachable again, the grace period begins."
 const UNTIL_GRACE: Ms = 5_500;
+
+/// The guarantees' shortest ttl for a lock that is renewed through a failure.
+const SHORTEST_TTL: Ms = 10_000;
 
 /// Who renews a lock whenever a third of its ttl has passed, and retries until it succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +39,8 @@ pub(super) struct Upkeep {
     session_ttl: Option<Ms>,
     has_had_majority: bool,
     is_renewed: bool,
+    /// When its present renewer last succeeded.
+    renewed_at: Ms,
     /// Whether another process than the one that granted it has renewed it.
     is_renewed_elsewhere: bool,
     /// When a proxy removed each member's record, and when that would have expired.
@@ -52,6 +57,7 @@ impl World {
         let upkeep = &mut self.ledger.grants[grant].upkeep;
         if std::mem::replace(&mut upkeep.renewer, renewer) != renewer {
             upkeep.possible_for = 0;
+            upkeep.renewed_at = 0;
         }
     }
 
@@ -75,6 +81,7 @@ impl World {
             chance: None,
             has_had_majority: false,
             is_renewed: grant.until > 0,
+            renewed_at: if grant.until > 0 { self.now } else { 0 },
             is_renewed_elsewhere: grant.upkeep.is_renewed_elsewhere
                 || self.ledger.requests[grant.request].process != process,
             ..grant.upkeep
@@ -205,9 +212,21 @@ impl World {
             (upkeep.chance.is_none(), Excuse::NoMajorityInTime),
             (self.is_overloaded(self.ledger.request_of(id).ttl), Excuse::Overload),
         ]);
+        let excuse = excuse.filter(|_| !self.has_outlived_failures(id));
         let chance = upkeep.chance.map(|at| format!(", although it could be renewed at {}", at - self.began));
         let what = format!("{grant} has expired{}", chance.unwrap_or_default());
         self.judge(Oracle::Keeping, Some(grant.lock()), excuse.or_else(|| self.ended_by_others(id)), what);
+    }
+
+    /// "The end of a failure costs no lock." Whether the lock was renewed after the last fault had taken its full effect.
+    fn has_outlived_failures(&self, id: usize) -> bool {
+        let upkeep = &self.ledger.grants[id].upkeep;
+        let is_patient = upkeep.renewer.is_some_and(|it| it.is_patient);
+        let is_long = upkeep.session_ttl.unwrap_or(self.ledger.request_of(id).ttl) >= SHORTEST_TTL;
+
+        // An overload and an operator's change are not over when their events are.
+        let is_calm = self.service_time == 0 && !self.is_settling(self.set_of(id));
+        is_patient && is_long && is_calm && self.truth.disturbed_at + RESUMPTION < upkeep.renewed_at
     }
 
     /// Whether renewing the locks of up to this ttl takes half of the servers' time, or more.
@@ -235,7 +254,7 @@ impl World {
         let is_outdated = |it: &&Record| it.until < end && copies.clone().any(|other| other.value != it.value);
         let lapsed: Hosts = copies.clone().filter(is_outdated).map(|it| it.server % MEMBERS).collect();
         Excuse::first([
-            (is_misled && set.listed.iter().any(is_older), Excuse::OnlyReplacedServer),
+            (is_misled && set.listed.iter().any(is_older), Excuse::LargerQuorum),
             ((self.having(id) & !lapsed | unknown).count() < self.quorum(proxy), Excuse::TooFewHaveIt),
             (has_lost_session, Excuse::SessionStaysLost),
         ])
@@ -257,6 +276,7 @@ impl World {
             let has_expired = self.ledger.request_of(id).client.kind == Kind::Adopted
                 && grant.ended.is_some()
                 && grant.until <= self.now + self.held_back(self.set_of(id));
+            let grounds = grounds.filter(|_| !self.has_outlived_failures(id));
             let excuse = self.ended_by_others(id).or(grounds).or(has_expired.then_some(Excuse::EarlyExpiry));
             self.judge(Oracle::Keeping, Some(grant.lock()), excuse, what);
         } else if grant.ended.is_none() {

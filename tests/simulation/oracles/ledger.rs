@@ -12,7 +12,7 @@ use super::keeping::Upkeep;
 use super::records::Record;
 use crate::clients::{Client, Kind};
 use crate::history::{label, note};
-use crate::hosts::Hosts;
+use crate::hosts::{Hosts, MEMBERS, NONE};
 use crate::schedule::Ms;
 use crate::world::World;
 
@@ -101,6 +101,8 @@ pub(crate) struct Grant {
     pub(crate) started: Ms,
     /// The end of the longest validity that its holder was told. 0 if it was never delivered.
     pub(crate) until: Ms,
+    /// The members whose records covered that validity when it was told.
+    pub(super) protectors: Hosts,
     /// When its holder gave it up, by a release or a take-over.
     pub(crate) ended: Option<Ms>,
     /// When a release answered 1.
@@ -267,6 +269,7 @@ impl World {
             fence: None,
             started: self.ledger.requests[request].asked,
             until: 0,
+            protectors: NONE,
             ended: None,
             is_release_heard: false,
             released: None,
@@ -289,6 +292,8 @@ impl World {
         self.verdict.count(if grant.until == 0 { "grants" } else { "renewals" });
         self.renewed(id, process);
         self.ledger.grants[id].until = until;
+        let copies = grant.keys.iter().flat_map(|key| self.copies(id, *key)).filter(|it| until <= it.until);
+        self.ledger.grants[id].protectors = copies.map(|it| it.server % MEMBERS).collect();
         self.ledger.held.insert(id);
         for key in grant.keys.iter().copied() {
             let held = &mut self.ledger.locks.entry(key).or_default().held;

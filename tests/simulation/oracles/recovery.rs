@@ -1,13 +1,12 @@
 //! "Once all members answer again, the set recovers without an operator." Also runs the checks that need a whole history.
 
-use std::time::Duration;
-
 use super::pauses::FIRST_PROBE;
+use super::records::Record;
 use super::{Excuse, Key, Lock, Oracle, Standing};
 use crate::clients::Client;
-use crate::hosts::Hosts;
+use crate::hosts::{Hosts, MEMBERS};
 use crate::schedule::Ms;
-use crate::world::{World, now, sleep, with};
+use crate::world::{World, millis, now, sleep, with};
 
 /// Each of so many locks is taken through every proxy in the end.
 const LOCKS: usize = 12;
@@ -112,8 +111,7 @@ impl World {
         let remembers = self
             .serving(number)
             .any(|it| it.sight.settled_at.is_some_and(|at| self.now < at + self.setup.members_memory));
-        let is_split =
-            self.truth.uncovered.iter().any(|(_, of, excuse)| (*of, *excuse) == (number, Excuse::OutdatedList));
+        let is_split = self.truth.uncovered.iter().any(|it| it.set == number && it.excuse == Excuse::OutdatedList);
         Excuse::first([
             (known.count() < set.majority() && !remembers, Excuse::Stuck),
             (is_split, Excuse::OutdatedList),
@@ -126,17 +124,39 @@ impl World {
             *self.verdict.counts.entry("grants to programs").or_default() += workload.summary().grants;
             if let Err(violation) = workload.check() {
                 let age = workload.elapsed().saturating_sub(violation.operation.end);
-                let is_after = |at: Ms| age <= Duration::from_millis(self.now - at);
-                let rescues = |lock: &Lock| lock.all_records().any(|it| it.is_from("rescue") && is_after(it.from));
-                let is_rescued = self.ledger.locks.get(&Key::of(lock)).is_some_and(rescues);
-                let excuse = Excuse::first([
-                    (is_rescued, Excuse::RescuedLeftover),
-                    (self.truth.steps.iter().any(|step| step.by > 0), Excuse::EarlyExpiry),
-                    (self.any_proxy(set, |it| it.extra_votes > 0), Excuse::LargerQuorum),
-                    (self.truth.sets[set].revived_at.is_some_and(is_after), Excuse::PreviousMembers),
-                ]);
-                self.judge(Oracle::Linearizability, Some(lock), excuse.or(self.uncovered(set, self.began)), violation);
+                let excuse = self.grounds_for_anomaly(set, lock, self.now.saturating_sub(millis(age)));
+                self.judge(Oracle::Linearizability, Some(lock), excuse, violation);
             }
         }
+    }
+
+    /// Returns what has happened to a record on which an operation that ended `at` can depend.
+    fn grounds_for_anomaly(&self, set: usize, lock: usize, at: Ms) -> Option<Excuse> {
+        let since = at.saturating_sub(self.quarantine());
+        let records = self.ledger.locks.get(&Key::of(lock)).into_iter().flat_map(Lock::all_records);
+        let records = || records.clone().filter(|it| it.from <= at && since <= it.until);
+
+        let is_shortened = |it: &Record| {
+            self.truth.steps.iter().any(|step| {
+                step.by > 0 && step.members.has(it.server % MEMBERS) && (it.from..=it.until.min(at)).contains(&step.at)
+            })
+        };
+
+        let majority = self.truth.sets[set].majority();
+        let is_below_quorum = |it: &Record| {
+            let moment = it.until.saturating_sub(1).min(at);
+            let copies = records()
+                .filter(|other| other.value == it.value && (other.from..other.until).contains(&moment))
+                .count();
+            self.any_proxy(set, |proxy| (majority..majority + proxy.extra_votes).contains(&copies))
+        };
+
+        Excuse::first([
+            (records().any(|it| it.is_from("rescue")), Excuse::MissedRelease),
+            (records().any(is_shortened), Excuse::EarlyExpiry),
+            (records().any(is_below_quorum), Excuse::LargerQuorum),
+            (self.truth.sets[set].revived_at.is_some_and(|revived| revived <= at), Excuse::PreviousMembers),
+        ])
+        .or_else(|| self.uncovered(set, since))
     }
 }

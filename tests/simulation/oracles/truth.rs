@@ -15,7 +15,7 @@ use redlock_locks::settings::{Quarantine, Refill};
 pub(crate) use self::losses::Loss;
 pub(crate) use self::sight::Sight;
 pub(crate) use self::steps::Step;
-use super::Excuse;
+use super::uncovered::Case;
 use crate::hosts::{FIRST_SENTINEL, Host, Hosts, MEMBERS, NONE};
 use crate::schedule::{Ms, Setup};
 use crate::world::{Process, Settings, World};
@@ -34,8 +34,9 @@ pub(crate) struct Truth {
     pub(crate) lost_at: [Ms; MEMBERS],
     /// Whether there has been a loss that a server's marker does not show.
     pub(super) has_hidden_losses: bool,
-    /// When cases arose that the guarantees do not cover, each with its set.
-    pub(super) uncovered: Vec<(Ms, usize, Excuse)>,
+    pub(super) uncovered: Vec<Case>,
+    /// When the latest fault began.
+    pub(crate) disturbed_at: Ms,
     /// When someone else left a valid seal on each server's disk, until a proxy has replaced it or has had the time to.
     saved_by_hand: [Option<Ms>; FIRST_SENTINEL],
     reconfigured_at: [Option<Ms>; FIRST_SENTINEL],
@@ -121,6 +122,7 @@ impl Truth {
             lost_at: [0; MEMBERS],
             has_hidden_losses: false,
             uncovered: Vec::new(),
+            disturbed_at: 0,
             saved_by_hand: Default::default(),
             reconfigured_at: Default::default(),
             saved_at: Default::default(),
@@ -249,7 +251,13 @@ impl World {
             || self.is_settling(number);
 
         let has_sources = |it: &Process| (it.sight.prompt & set.at_least(Standing::Intact)).count() >= set.majority();
-        !is_barred && self.serving(number).any(|it| it.sight.prompt.has(member) && has_sources(it))
+        let mut reaching = self.serving(number).filter(|it| it.sight.prompt.has(member)).peekable();
+        if is_barred || reaching.peek().is_none() {
+            return false;
+        }
+
+        // A grace period lasts while any proxy needs it.
+        if set.members[member].has_had_grace { reaching.all(has_sources) } else { reaching.any(has_sources) }
     }
 
     /// Whether the previous members of a set may still be in use.

@@ -15,6 +15,7 @@ impl World {
     pub(crate) fn apply(&mut self, event: Event) {
         if !matches!(event, Event::Run(_) | Event::Before(..) | Event::Alone(..)) {
             note(None, || format!("* {event}"));
+            self.truth.disturbed_at = self.now;
         }
         let now = self.now;
         match event {

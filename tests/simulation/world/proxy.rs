@@ -44,6 +44,8 @@ pub(crate) struct Settings {
     pub(crate) extra_votes: usize,
     /// How many of the three sentinels it is configured with.
     pub(crate) sentinels: usize,
+    /// Whether it reaches every member by its floating address, however the other proxies find it.
+    pub(crate) uses_addresses: bool,
     pub(crate) node_timeout: Ms,
     pub(crate) silence_timeout: Ms,
     pub(crate) connect_timeout: Ms,
@@ -85,6 +87,7 @@ impl Default for Settings {
             new_set: NewSet::Wait,
             evictions: EvictionCheck::Quarantine,
             reclaim: true,
+            uses_addresses: false,
             trust_disk: false,
             release_on_close: false,
             max_lifetime: None,
@@ -419,7 +422,7 @@ impl World {
         let at = |host: &dyn std::fmt::Display| format!("{host}:{port}").parse::<Endpoint>().expect("an address");
         let all = |hosts: Hosts, most| hosts.iter().take(most).map(|host| at(&ip(host))).collect();
         let name = MEMBER_NAMES[member].to_owned();
-        match self.setup.discovery[member] {
+        match if settings.uses_addresses { Discovery::Address } else { self.setup.discovery[member] } {
             Discovery::Address | Discovery::OneShard => {
                 PrimaryAddress::Server(Endpoint { name: Some(name), ..at(&floating_ip(member)) })
             }

@@ -12,7 +12,7 @@ use crate::schedule::{Discovery, Event, Ms};
 use crate::server::resp::{self, Command, bulk, count, error, number, ok};
 
 /// An [`Event::Before`] that waits for its request.
-pub(super) struct Trap {
+pub(crate) struct Trap {
     pub(super) command: &'static str,
     pub(super) servers: Hosts,
     pub(super) delay: Ms,

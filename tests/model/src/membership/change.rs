@@ -63,6 +63,8 @@ pub enum ChangeRules {
     /// Deliberate bug: seeing a membership record on a single voting primary is enough to restore it on a primary that
     /// has lost it.
     OneWitness,
+    /// Deliberate bug: one voting primary is enough if no member of its list stores another record.
+    Uncontradicted,
     /// Deliberate bug: a primary that replaces another is admitted while a proxy could still restore the previous
     /// membership record.
     ReplacesAtOnce,
@@ -80,8 +82,8 @@ pub struct Changing {
     pub extension: bool,
     /// How many times in one modelled history a primary may lose its data.
     pub losses: u8,
-    /// Whether only the first primary may lose its data, and clients request the lock only after it has done so and
-    /// votes again. This makes the model's state space much smaller.
+    /// Whether only the first primaries lose their data, and clients request the lock only once those vote again. This makes
+    /// the state space much smaller.
     pub loss_first: bool,
     names: Vec<Name>,
 }
@@ -225,8 +227,10 @@ impl Changing {
             || state.settled >= MEMORY
             || self.rules == ChangeRules::NewcomerFirst
             || ((is_addition || self.rules == ChangeRules::ReplacesAtOnce) && self.is_previous_blocked(state));
+        let contradicts = |it| self.is_member(it, generation) && ![0, generation].contains(&state.primaries[it].stored);
         let witnesses = match self.rules {
             ChangeRules::OneWitness => 1,
+            ChangeRules::Uncontradicted if !(0..self.names.len()).any(contradicts) => 1,
             _ => members.quorum().needed().min(members.names().len() - 1),
         };
         let remembers = state.remembered[..usize::from(generation)].iter().any(|left| *left > 0);
@@ -333,11 +337,12 @@ impl Model for Changing {
                     actions.push(Event::Write { generation, at });
                 }
             }
-            if state.losses > 0 && (index == 0 || !self.loss_first) {
+            if state.losses > 0 && (index == usize::from(self.losses - state.losses) || !self.loss_first) {
                 actions.push(Event::LoseData { at });
             }
         }
-        let may_ask = !self.loss_first || (state.losses == 0 && state.primaries[0].quarantine == Some(0));
+        let may_ask = !self.loss_first
+            || (state.losses == 0 && state.primaries[..self.losses.into()].iter().all(|it| it.quarantine == Some(0)));
         for (client, attempt) in state.attempts.iter().enumerate().filter(|_| may_ask) {
             if attempt.under > 0 {
                 actions.extend(indexes.clone().map(|index| Event::Run { client, at: self.at(index) }));

@@ -32,6 +32,19 @@ fn data_loss_does_not_revive_a_replaced_member() {
     breaks(ONE_HOLDER, "replaces at once", &with_a_loss(ChangeRules::ReplacesAtOnce));
 }
 
+/// A and B lose their data. To one proxy C is then the survivor of A, B and C, and to another D is that of A, B and D.
+#[test]
+fn an_uncontradicted_survivor_restores_no_list() {
+    let with_two_losses = |rules| {
+        let mut changing = Changing::new(&REPLACED, rules);
+        changing.losses = 2;
+        changing.loss_first = true;
+        explore(changing)
+    };
+    holds("replaced, and two losses", &with_two_losses(ChangeRules::Protocol));
+    breaks(ONE_HOLDER, "uncontradicted", &with_two_losses(ChangeRules::Uncontradicted));
+}
+
 #[test]
 fn removing_a_member_keeps_exclusion() {
     holds("removed", &explore(changing(&["1 1 a b c d", "1 2 a b c"])));

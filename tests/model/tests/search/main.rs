@@ -3,6 +3,4 @@
 
 mod canaries;
 mod exhaustive;
-mod grace;
 mod refill;
-mod restarts;

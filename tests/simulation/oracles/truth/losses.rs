@@ -7,6 +7,7 @@ use redlock_locks::settings::{EvictionCheck, Quarantine, Refill};
 use super::{Member, NOTICING, Standing};
 use crate::hosts::{Host, Hosts, MEMBERS};
 use crate::oracles::Excuse;
+use crate::oracles::uncovered::Case;
 use crate::schedule::{Discovery, EVER, Ms};
 use crate::server::Eviction;
 use crate::server::resp::Command;
@@ -43,7 +44,7 @@ impl World {
 
         for set in 0..self.truth.sets.len() {
             if !is_complete && let Some(excuse) = self.what_hides(loss, server, set) {
-                self.truth.uncovered.push((self.now, set, excuse));
+                self.truth.uncovered.push(Case { at: self.now, set, members: Hosts::one(member), excuse });
             }
 
             let has_evicted_record =
@@ -119,7 +120,12 @@ impl World {
             if let Some(at) =
                 self.truth.evicted_at[server].filter(|_| !self.truth.sets[set].members[server % MEMBERS].is_marked)
             {
-                self.truth.uncovered.push((at, set, Excuse::UnnoticedLoss));
+                self.truth.uncovered.push(Case {
+                    at,
+                    set,
+                    members: Hosts::one(server % MEMBERS),
+                    excuse: Excuse::UnnoticedLoss,
+                });
             }
         }
     }

@@ -7,6 +7,7 @@ use redlock_locks::settings::NewSet;
 use super::{Member, NOTICING, Set, Standing};
 use crate::history::note;
 use crate::hosts::{Host, Hosts, MASTERS, MEMBERS, NONE, SERVERS, twin};
+use crate::oracles::uncovered::Case;
 use crate::oracles::{Excuse, Writer};
 use crate::schedule::{Discovery, Ms};
 use crate::server::store::Value;
@@ -165,7 +166,12 @@ impl World {
         let skips_quarantine =
             is_sound && standing != Standing::Sound && writer.step == "mark" && self.now < since + self.max_ttl;
         if skips_quarantine && new_set == NewSet::AtOnce {
-            self.truth.uncovered.push((self.now, set, Excuse::NewSetAtOnce));
+            self.truth.uncovered.push(Case {
+                at: self.now,
+                set,
+                members: Hosts::one(index),
+                excuse: Excuse::NewSetAtOnce,
+            });
             self.truth.sets[set].is_contested[index] |= since > 0;
         }
         if standing == Standing::Sound && !is_sound && self.take_reason_for_quarantine(index, writer.process) {

@@ -5,6 +5,7 @@ use redlock_locks::settings::Quarantine;
 use super::{NOTICING, Standing};
 use crate::hosts::{Hosts, MEMBERS, NONE};
 use crate::oracles::Excuse;
+use crate::oracles::uncovered::Case;
 use crate::schedule::Ms;
 use crate::world::{Process, World};
 
@@ -40,7 +41,7 @@ impl World {
                 servers.iter().for_each(|server| self.truth.sets[set].lower(server, Standing::Lost, self.now));
             }
             if by > 0 && self.any_proxy(set, |it| it.quarantine == Quarantine::Off) {
-                self.truth.uncovered.push((self.now, set, Excuse::QuarantineOff));
+                self.truth.uncovered.push(Case { at: self.now, set, members, excuse: Excuse::QuarantineOff });
             }
 
             let earlier = self.recent_steps(set).map(|step| step.by.unsigned_abs()).sum();

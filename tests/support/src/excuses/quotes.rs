@@ -27,7 +27,7 @@ const KEEPING: &str = "A holder that keeps renewing keeps its lock, unless the l
     or no majority of the primaries can answer before its validity ends.";
 
 excuses! {
-    MISSED_RELEASE, "revived token: refill", "A primary that the release has missed is a source of a refill.";
+    MISSED_RELEASE, "revived token: refill", "The release has missed a primary, and its record spreads: by a refill";
     DELAYED_REQUEST, "revived token: delayed request",
         "The network delays the request that took the lock until after the release.";
     RECLAIMED, "revived token: reclaim",

@@ -1,3 +1,0 @@
-//! `fuzzed::extend`
-#![no_main]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzzed::extend(data));
