@@ -61,6 +61,9 @@ impl Server {
                 return Err(BindError::OwnUpstream(server.address.clone()));
             }
         }
+        if let Some(address) = shards::find_sharded_upstream(&config).await {
+            return Err(BindError::PendingOnShards(address));
+        }
         let run_id =
             SystemEntropy.token_bytes().iter().fold(String::new(), |digits, byte| digits + &format!("{byte:02x}"));
         Ok(Self {
@@ -406,6 +409,11 @@ pub enum BindError {
     /// This address of the upstream leads to one of the proxy's own listeners.
     #[error("upstream: {0} {text}", text = Upstream::IS_THE_PROXY)]
     OwnUpstream(Address),
+    /// A pending lock could not read its switch.
+    #[error(
+        "adopt_pending cannot be used: the upstream {0} has several shards, so a lock cannot read its switch; stop its programs, and use adopt"
+    )]
+    PendingOnShards(Address),
 }
 
 /// A listening socket, with the address that it is actually bound to and its entry in the `listen` configuration.
@@ -669,4 +677,5 @@ async fn next(reloads: &mut Option<Reloads>) -> Reload {
 }
 
 #[cfg(test)]
+pub(crate) mod shards;
 mod tests;

@@ -82,7 +82,12 @@ impl Dev {
     async fn stop_with(&mut self, signal: Signal) -> ExitStatus {
         let id = self.process.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("dev is running");
         kill_process(id, signal).expect("it can be signalled");
-        timeout(TIMEOUT, self.process.wait()).await.expect("dev exits").expect("it can be waited for")
+        let status = timeout(TIMEOUT, self.process.wait()).await.expect("dev exits").expect("it can be waited for");
+
+        while let Ok(Some(line)) = timeout(TIMEOUT, self.log.next_line()).await.expect("its log ends") {
+            support::assert_no_panic(line.as_bytes());
+        }
+        status
     }
 }
 

@@ -88,6 +88,7 @@ async fn ended(mut command: Command) -> Ended {
 
 async fn output(child: Child) -> Ended {
     let Output { status, stdout, stderr } = child.wait_with_output().await.expect("it exits");
+    support::assert_no_panic(&stderr);
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
     Ended { status: status.code(), output: text(stdout), errors: text(stderr) }
 }

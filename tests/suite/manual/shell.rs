@@ -124,6 +124,7 @@ impl Shell {
                 lines.pop_if(|last: &mut String| last.is_empty());
                 return Outcome { lines, succeeded: status == "0" };
             }
+            support::assert_no_panic(line.as_bytes());
             lines.push(line);
         }
     }
@@ -132,7 +133,7 @@ impl Shell {
     /// answers and the command's output satisfies `is_enough`, and returns that output.
     pub(super) fn start(&mut self, command: &str, is_enough: impl Fn(&[String]) -> bool) -> Vec<String> {
         self.interrupt();
-        let output = self.run("mktemp -p ~").lines.concat();
+        let output = self.run("mktemp -p ~ output.XXXXXX").lines.concat();
         // Job control gives the command its own process group, which can be signalled as a whole, as by Ctrl-C.
         self.run(&format!("set -m; {{ {command}\n}} >{output} 2>&1 </dev/null & set +m"));
         self.busy = true;
@@ -153,6 +154,8 @@ impl Shell {
             // If make started the program, make itself dies from the signal, with status 130.
             let ended = self.run("kill -INT -- -$!; wait $! || [ $? -eq 130 ]");
             assert!(ended.succeeded, "interrupted, it ended badly: {:?}", ended.lines);
+            // Its log may report a panic.
+            self.run("cat ~/output.*");
         }
     }
 

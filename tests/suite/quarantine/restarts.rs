@@ -20,6 +20,7 @@ async fn primaries(proxy: &Proxy, arguments: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(PROXY);
     command.arg("primaries").arg(proxy.address()).args(arguments);
     let output = command.output().await.expect("the program starts");
+    support::assert_no_panic(&output.stderr);
     let text = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8(text).expect("UTF-8"))
 }

@@ -64,7 +64,7 @@ pub use environment::from_environment;
 pub use history::History;
 pub use ports::free_port;
 pub use process::Footprint;
-pub use programs::{redis_cli, run_program, write_script};
+pub use programs::{assert_no_panic, redis_cli, run_program, write_script};
 pub use proxy::{Proxy, ProxyOptions};
 pub use random::Random;
 pub use relay::{Direction, Fault, Relay};

@@ -31,9 +31,12 @@ pub async fn run_program<A: AsRef<OsStr>>(program: &str, arguments: &[A], enviro
     let mut command = Command::new(path);
     command.args(arguments).envs(environment.iter().copied()).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(TIMEOUT, command.output()).await;
-    output
+    let output = output
         .unwrap_or_else(|_| panic!("{program} has not exited after {TIMEOUT:?}"))
-        .unwrap_or_else(|error| panic!("cannot run {program}: {error}"))
+        .unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
+
+    assert_no_panic(&output.stderr);
+    output
 }
 
 /// A program that listens on a port of 127.0.0.1 until this value is dropped. For Redis servers and the proxy, use
@@ -121,6 +124,13 @@ pub fn write_script(path: &Path, text: &str) {
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", r#"printf %s "$1" > "$0" && chmod 755 "$0""#]).arg(path).arg(text);
     assert!(shell.status().expect("sh runs").success(), "{} cannot be written", path.display());
+}
+
+/// Fails the test if a program's `output` reports a panic.
+#[track_caller]
+pub fn assert_no_panic(output: &[u8]) {
+    let output = String::from_utf8_lossy(output);
+    assert!(!output.contains(" panicked"), "the proxy has reported a panic: {output}");
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use super::{entries, report};
 use crate::cli::failover::Proxies;
 use crate::cli::proxy::{Fields, Proxy, duration, printable, table};
 use crate::cli::{Exit, print};
-use crate::command::adopt::SWITCH_PREFIX;
 use crate::files::quote;
 use crate::limits::{ADOPTED_MARGIN_MAX_MS, PING_TIMEOUT};
 use crate::lock::Ttl;
 use crate::protocol::Answer;
+use crate::server::shards::{READ_SLOTS, shows_shards};
 
 pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
     let report = report(proxies, None).await?;
@@ -68,10 +68,9 @@ fn print_settings(relayed: &[Fields<'_>], current_max_ttl_ms: Option<u64>) {
 
 /// Whether the upstream says that some hash slots are out of a script's reach.
 async fn has_shards(proxies: &Proxies) -> io::Result<bool> {
-    const READ_SLOTS: &[u8] = b"for number = 1, 64 do redis.call('exists', ARGV[1] .. number) end";
     let mut proxy = Proxy::connect(proxies.current()).await?;
-    let read = proxy.ask(&[b"EVAL", READ_SLOTS, b"0", SWITCH_PREFIX], PING_TIMEOUT).await;
-    Ok(read.is_err_and(|error| error.to_string().replace('-', " ").contains("non local key")))
+    let read = proxy.ask(READ_SLOTS, PING_TIMEOUT).await;
+    Ok(read.is_err_and(|error| shows_shards(&error.to_string())))
 }
 
 /// Returns the proxy's verdict and its reason, unless no configuration could cover the locks.

@@ -63,18 +63,21 @@ async fn pending_locks_are_neither_suggested_nor_served_for_an_upstream_with_sev
     let listed = adopt(&proxy, "list", 0).await;
     assert!(listed.contains("several shards") && !listed.contains("adopt_pending"), "{listed}");
 
-    // One of the two shards lacks the switch.
-    let mut replies = Vec::new();
     for shard in 0..2 {
-        let proxy = start(
-            patient(primaries.addresses()).set("upstream", upstream.address(shard)).set("adopt_pending", "lock:*"),
-        )
-        .await;
-        for number in 0..10 {
-            replies.push(take(&proxy, &format!("lock:{number}"), "me").await);
-        }
+        let arguments = [
+            "--listen",
+            "127.0.0.1:0",
+            "--primary",
+            &primaries.addresses()[0],
+            "--upstream",
+            &upstream.address(shard),
+            "--set",
+            "adopt_pending=lock:*",
+        ];
+        let refused = support::run_program(crate::common::PROXY, &arguments, &[]).await;
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && error.contains("adopt_pending cannot be used"), "{error}");
     }
-    assert!(replies.iter().any(|reply| reply.is_error_with("ERR adopt_pending cannot be used")), "{replies:?}");
 }
 
 #[tokio::test]
