@@ -8,6 +8,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use redlock_locks::limits::*;
+pub use redlock_proxy_client::protocol::{
+    FIRST_BACKOFF as RUN_RETRY_FIRST, MARGIN as RUN_MARGIN, MIN_TTL as RUN_MIN_TTL,
+};
 
 /// Maximum number of locks taken by `SETNX`, and still without an expiry, that the proxy tracks in order to report
 /// those that end without a release. Further ones are counted in the statistics when they are taken, but not when they
@@ -266,9 +269,6 @@ pub const RUN_KEEPALIVE_PROBES: u32 = 3;
 pub const RUN_PROBE_ATTEMPTS: u32 = 64;
 /// How many of those it keeps open meanwhile, so that a least-connections balancer changes its choice.
 pub const RUN_PROBE_SPARE_CONNECTIONS: usize = 8;
-/// Upper bound of the first random backoff of `redlock-proxy run` after a failed request to a proxy. It doubles after
-/// each failure.
-pub const RUN_RETRY_FIRST: Duration = Duration::from_millis(50);
 /// Initial delay before `redlock-proxy run` kills its command's processes again, to catch those started in the
 /// meantime. It doubles each time.
 pub const RUN_KILL_RETRY: Duration = Duration::from_millis(5);

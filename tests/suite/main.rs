@@ -55,6 +55,7 @@ mod repair;
 mod revisions;
 mod rights;
 mod run;
+mod rust_client;
 mod secrecy;
 mod sentinel;
 mod session;

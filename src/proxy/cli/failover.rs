@@ -3,22 +3,18 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use redlock_proxy_client::protocol::Rotation;
+use tokio::time::timeout;
 
 use super::proxy::{Proxy, Status};
-use crate::backoff::Backoff;
 use crate::config::Endpoint;
-use crate::entropy::{Entropy, SystemEntropy};
-use crate::limits::{PING_TIMEOUT, RUN_RETRY_FIRST};
-use crate::lock::Rotation;
+use crate::limits::PING_TIMEOUT;
 use crate::net::resolve_ahead;
 
 /// The proxies that the user has named, at least one.
-#[derive(Clone)]
 pub(super) struct Proxies {
     endpoints: Vec<Endpoint>,
     rotation: Rotation,
-    backoff: Backoff,
 }
 
 impl Proxies {
@@ -28,7 +24,6 @@ impl Proxies {
         Ok(Self {
             endpoints: endpoints.collect::<Result<_, _>>()?,
             rotation: Rotation::new(addresses.len()).ok_or("no proxy address was given")?,
-            backoff: Backoff::new(RUN_RETRY_FIRST),
         })
     }
 
@@ -49,43 +44,19 @@ impl Proxies {
         self.rotation
     }
 
-    /// Records that the proxy with this index works, and makes it the current one.
-    pub(super) fn settle(&mut self, proxy: usize) {
-        self.rotation.settle(proxy);
-        self.backoff = Backoff::new(RUN_RETRY_FIRST);
-    }
-
-    /// Stays with the current proxy, and forgets the failures so far.
-    pub(super) fn stay(&mut self) {
-        self.settle(self.rotation.current());
-    }
-
-    /// Moves to the next proxy after a failure. After each cycle through all of them, backs off for at most
-    /// `time_left`. Returns false if all have failed and no time is left.
-    pub(super) async fn fail_over(&mut self, time_left: Duration) -> bool {
-        let is_cycle_complete = self.rotation.advance();
-        if time_left.is_zero() {
-            return self.rotation.untried() > 0;
-        }
-        if is_cycle_complete {
-            sleep(self.backoff.next_with_full_jitter(SystemEntropy.jitter()).min(time_left)).await;
-        }
-        true
-    }
-
     /// Tries each proxy once. Returns the first success, or all errors.
     pub(super) async fn try_each<T, E>(
         &mut self,
         attempt: impl AsyncFn(&Endpoint) -> Result<T, E>,
     ) -> Result<T, Vec<E>> {
-        self.stay();
+        self.rotation.stay();
         let mut errors = Vec::new();
         loop {
             match attempt(self.current()).await {
                 Ok(value) => return Ok(value),
                 Err(error) => errors.push(error),
             }
-            if !self.fail_over(Duration::ZERO).await {
+            if !self.rotation.fail_over(Duration::ZERO).await {
                 return Err(errors);
             }
         }

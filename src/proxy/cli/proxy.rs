@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_proxy_client::protocol::RequestError;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
@@ -69,21 +70,16 @@ impl Proxy {
     }
 
     /// Sends a command and waits up to `time_limit` for the reply. An error reply is returned as `Err`, of the kind
-    /// `Unsupported` if the proxy [lacks an option](lacks_option).
+    /// `Unsupported` if the proxy [lacks an option](RequestError::lacks_option).
     pub(super) async fn ask(&mut self, words: &[&[u8]], time_limit: Duration) -> io::Result<Answer> {
         match within(time_limit, self.0.ask(words)).await? {
-            Answer::Error(error) if lacks_option(&error) => {
+            Answer::Error(error) if RequestError::Reply(printable(&error)).lacks_option() => {
                 Err(io::Error::new(io::ErrorKind::Unsupported, printable(&error)))
             }
             Answer::Error(error) => Err(io::Error::other(printable(&error))),
             answer => Ok(answer),
         }
     }
-}
-
-/// Whether this is one of Redis's two errors for an unknown option, with which an older proxy answers a newer one.
-pub(super) fn lacks_option(error: &[u8]) -> bool {
-    error.starts_with(b"ERR wrong number") || error.starts_with(b"ERR syntax")
 }
 
 /// Waits up to `time_limit` for a reply, and turns timeouts and protocol errors into messages for the operator.

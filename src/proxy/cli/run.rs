@@ -34,6 +34,7 @@ use std::path::Path;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
+use redlock_proxy_client::protocol::{JobTimes, Moment};
 use rustix::process::{Pid, Signal, WaitOptions, getpgrp, getpid, kill_process, wait};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -49,9 +50,7 @@ pub(super) use self::steps::{extend, lock, unlock};
 use super::args::ExecArgs;
 use super::{Exit, exec, log};
 use crate::backoff::Backoff;
-use crate::clock::Clock;
 use crate::limits::{RUN_CATCH_UP, RUN_POLL_INTERVAL, RUN_RELEASE_TIMEOUT};
-use crate::lock::{JobTimes, Moment};
 
 /// How the `redlock-proxy run` process exits: with a status code or by a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,7 +139,7 @@ async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
             return Ok(end);
         }
     };
-    let held_since = Clock::System.now();
+    let held_since = Moment::now();
     // Check for a controlling terminal, since the standard streams may be redirected.
     let has_terminal = File::open("/dev/tty").is_ok();
     keeper.send(Order::Start { group: has_terminal.then(getpgrp) }).await;
@@ -252,7 +251,7 @@ impl Supervision<'_> {
         let mut backoff = first_backoff.clone();
         let mut kill_at = None;
         loop {
-            let now = Clock::System.now();
+            let now = Moment::now();
             // This deadline is only a fallback: the keeper kills the command earlier. The time for reports precedes it,
             // since a short ttl has a smaller margin than that.
             let left = self.until.before(self.times.margin() / 2 + RUN_CATCH_UP).since(now);
@@ -430,7 +429,7 @@ impl KeeperProcess {
     /// early if the lock is lost, the keeper exits, or a terminating signal arrives.
     async fn hold_until(&mut self, end: Moment, signals: &mut CommandSignals) {
         while !self.has_ended && !self.has_lost_lock {
-            let left = end.since(Clock::System.now());
+            let left = end.since(Moment::now());
             if left.is_zero() {
                 return;
             }

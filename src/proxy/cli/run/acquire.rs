@@ -1,20 +1,21 @@
-//! Acquires a lock for `run` and `lock`: waits, retries, and finds out who holds a lock that is refused.
+//! Acquires a lock for `run` and `lock`: watches the proxy during the wait, and names the holder of a refused lock.
 
 use std::future::pending;
 use std::os::unix::process::parent_id;
 use std::time::Duration;
 
+use redlock_proxy_client::protocol::{
+    Acquisition, Command, HeldLock, JobTimes, Moment, Owners, RequestError, Rotation, Strategy, Transport as _, Value,
+};
+use redlock_proxy_client::{Error, Lock};
 use tokio::time::sleep;
 
-use super::client::{Connection, ErrorClass, Failure, Granted, LockClient, RequestError, granted, now, rlock, runlock};
+use super::client::{Failure, Link, LockClient, current, now, value};
 use super::liveness::Probes;
 use super::options::RequestArgs;
-use super::renewal::HeldLock;
 use crate::cli::args::shown;
-use crate::cli::proxy::{Fields, duration, printable};
-use crate::entropy::{Entropy, SystemEntropy};
+use crate::cli::proxy::{Fields, Status, duration, printable};
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT};
-use crate::lock::{JobTimes, Moment};
 use crate::protocol::Answer;
 
 const HELD: &str = "another client holds the lock";
@@ -36,13 +37,25 @@ pub(super) struct Request<'a> {
     pub(super) is_direct: bool,
 }
 
+impl Request<'_> {
+    pub(super) fn lock(&self) -> Lock {
+        let lock = Lock::new(self.key).ttl(self.times.ttl);
+        match self.options.permits {
+            Some(total) => lock.permits(total),
+            None if self.options.fence => lock.fenced(),
+            None if self.options.shared => lock.shared(),
+            None => lock,
+        }
+    }
+}
+
 /// Acquires the lock, waiting and retrying for up to `--wait`. Calls `on_wait` once with a message that names
 /// the holder, if the request has to wait and `names_holder` is set.
 pub(super) async fn take(
     client: &mut LockClient,
     request: &Request<'_>,
     on_wait: impl Fn(String),
-) -> Result<HeldLock, Failure> {
+) -> Result<HeldLock<Link>, Failure> {
     let wait = request.options.wait.unwrap_or_default();
     if !request.names_holder {
         return retry(client, request, Duration::MAX, on_wait).await;
@@ -52,7 +65,7 @@ pub(super) async fn take(
         return retry(client, request, Duration::ZERO, on_wait).await;
     }
     // A proxy that has just started knows of no waiters, so a request without `WAIT` could overtake them.
-    let mut second = LockClient { proxies: client.proxies.clone(), connection: Connection::default() };
+    let mut second = LockClient::new(client.transport.fork(), client.proxies);
     let name_holder = async {
         sleep(MESSAGE_DELAY.min(wait / 2)).await;
         if let Some(held) = holder(&mut second, request).await {
@@ -72,123 +85,98 @@ pub(super) async fn take(
 async fn retry(
     client: &mut LockClient,
     request: &Request<'_>,
-    mut max_wait: Duration,
+    max_wait: Duration,
     on_wait: impl Fn(String),
-) -> Result<HeldLock, Failure> {
-    let wait = request.options.wait.unwrap_or_default();
-    let deadline = now().after(wait);
-    let probes = Probes::new(request.times.ttl, &client.proxies);
-    let mut attempts = Attempts { request, deadline, probes, owner: owner(request), orphan: None };
-    loop {
-        let error = match attempts.send(client, max_wait).await {
-            Ok(Some(grant)) => {
-                let release = runlock(request.key, &grant.token);
-                match HeldLock::confirm(client, request.key, request.times, grant).await {
-                    Ok(lock) => return Ok(lock),
-                    Err(reason) => {
-                        let _ = client.ask(&release, probes.timeout).await;
-                        RequestError::Failed(reason)
-                    }
-                }
-            }
-            Ok(None) if now() >= deadline => return Err(Failure::Refused(refusal(client, request).await)),
-            Ok(None) => {
-                if max_wait.is_zero() {
-                    max_wait = Duration::MAX;
-                    on_wait(format!("{}; waiting up to {}", refusal(client, request).await, shown(wait)));
-                }
-                continue;
-            }
-            Err(error) => error,
-        };
-        if max_wait.is_zero() && error.is_no_quorum() && client.proxies.rotation().untried() <= 1 && now() < deadline {
-            // Only a request with `WAIT` counts late votes.
-            max_wait = Duration::MAX;
-            on_wait(format!("{error}; waiting up to {}", shown(wait)));
-        }
-        match error.class() {
-            ErrorClass::WaitAtMost(max_ms) if Duration::from_millis(max_ms) < max_wait => {
-                max_wait = Duration::from_millis(max_ms);
-            }
-            _ => client.fail_over(&error, deadline.since(now()).min(probes.interval)).await?,
-        }
+) -> Result<HeldLock<Link>, Failure> {
+    let lock = &request.lock();
+    let deadline = now().after(request.options.wait.unwrap_or_default());
+    let probes = Probes::new(request.times.ttl, client.proxies);
+    let mut strategy = ProbedWait { request, lock, deadline, max_wait, probes, checked: None, on_wait };
+
+    // A mere label gets a random suffix, or two processes with the same label would take the lock over from each other.
+    let label = label(request);
+    let prefix = format!("{label}/");
+    let owners = if request.takes_over { Owners::Fixed(&label) } else { Owners::Unique(&prefix) };
+
+    match Acquisition::new(client, lock, owners).run(&mut strategy, request.times, deadline).await {
+        Err(Error::NotAcquired) => Err(Failure::Refused(refusal(client, request).await)),
+        outcome => Ok(outcome?),
     }
 }
 
-/// The state that the attempts for one request share.
-struct Attempts<'a> {
+/// Waits with one long `WAIT`, while [`Probes`] watch the proxy.
+struct ProbedWait<'a, F> {
     request: &'a Request<'a>,
+    lock: &'a Lock,
     deadline: Moment,
+    max_wait: Duration,
     probes: Probes,
-    /// With the same `OWNER`, a retry keeps its place in the queue.
-    owner: String,
-    /// The owner of a request without a reply. That may have been granted, or may still arrive, and would then take the
-    /// lock over from a retry with the same owner.
-    orphan: Option<String>,
+    /// The status of the current proxy, if it is to be watched.
+    checked: Option<Status>,
+    on_wait: F,
 }
 
-impl Attempts<'_> {
-    /// Sends one `RLOCK` to the current proxy. Returns `None` if another client holds the lock.
-    async fn send(&mut self, client: &mut LockClient, max_wait: Duration) -> Result<Option<Granted>, RequestError> {
-        let Request { key, times: JobTimes { ttl, .. }, options, .. } = *self.request;
-        // Giving up on a slow proxy helps only if another attempt follows.
-        let may_retry = client.proxies.rotation().untried() > 1 || self.deadline.since(now()) > self.probes.timeout;
-        let checked = if may_retry { Some(self.probes.check(client).await?) } else { None };
-        self.free_orphan(client).await?;
-        let reply_time = ttl.clamp(RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT);
-        client.connection.open(client.proxies.current(), reply_time).await?;
+impl<F> ProbedWait<'_, F> {
+    fn reply_time(&self) -> Duration {
+        self.request.times.ttl.clamp(RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT)
+    }
+}
 
+impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
+    fn max_wait(&self) -> Duration {
+        self.max_wait
+    }
+
+    async fn start_waiting(&mut self, client: &mut LockClient, error: Option<&RequestError>) {
+        self.max_wait = Duration::MAX;
+        let reason = match error {
+            Some(error) => error.to_string(),
+            None => refusal(client, self.request).await,
+        };
+        (self.on_wait)(format!("{reason}; waiting up to {}", shown(self.request.options.wait.unwrap_or_default())));
+    }
+
+    fn cleanup_timeout(&self, _: Rotation) -> Duration {
+        self.request.times.ttl.min(RUN_TTL_DEFAULT)
+    }
+
+    async fn prepare(&mut self, client: &mut LockClient) -> Result<(), RequestError> {
+        // Giving up on a slow proxy helps only if another attempt follows.
+        let may_retry = client.proxies.untried() > 1 || self.deadline.remaining() > self.probes.timeout;
+        self.checked = if may_retry { Some(self.probes.check(client).await?) } else { None };
+
+        let (proxy, connection) = current(client);
+        connection.open(proxy, self.reply_time()).await
+    }
+
+    async fn send(&mut self, client: &mut LockClient, owner: &str, wait: Duration) -> Result<Value, RequestError> {
         let sent_at = now();
-        let wait = self.deadline.since(sent_at).min(max_wait);
-        let command = rlock(key, ttl, &self.owner, &options.lock_options(), wait);
-        let proxy = client.proxies.current();
+        let command = Command::Lock { lock: self.lock, owner, wait }.words();
+        let (proxy, connection) = current(client);
         let reply = tokio::select! {
             biased;
-            reply = client.connection.ask_once(proxy, &command, wait + reply_time) => reply,
-            Some(error) = async { Some(self.probes.watch(proxy, &checked?).await) } => Err(error),
+            reply = connection.ask_once(proxy, &command, wait + self.reply_time()) => reply,
+            Some(error) = async { Some(self.probes.watch(proxy, self.checked.as_ref()?).await) } => Err(error),
         };
+
         if wait.min(now().since(sent_at)) > self.probes.interval {
             // The failures before this wait are out of date.
             client.proxies.stay();
         }
-        // A read lock is never taken over, so a late request cannot harm its retry.
-        let keeps_owner = self.request.takes_over || options.shared;
-        if matches!(reply, Err(RequestError::Silent(_) | RequestError::Failed(_))) && !keeps_owner {
-            self.orphan = Some(std::mem::replace(&mut self.owner, owner(self.request)));
-        }
-        match reply? {
-            Answer::Null => Ok(None),
-            reply => granted(&reply, sent_at)
-                .map(Some)
-                .ok_or_else(|| RequestError::Failed("unexpected reply to RLOCK".to_owned())),
-        }
+        reply.map(value)
     }
 
-    /// Takes back the lock that the orphan may have, and releases it.
-    async fn free_orphan(&mut self, client: &mut LockClient) -> Result<(), RequestError> {
-        let Request { key, times: JobTimes { ttl, .. }, options, .. } = *self.request;
-        while let Some(orphan) = &self.orphan {
-            let (take, limit) =
-                (rlock(key, ttl, orphan, &options.lock_options(), Duration::ZERO), ttl.min(RUN_TTL_DEFAULT));
-            // The late request may take the lock over once more.
-            let is_free = match granted(&client.ask(&take, limit).await?, now()) {
-                Some(grant) => client.ask(&runlock(key, &grant.token), limit).await? != Answer::Integer(0),
-                None => true,
-            };
-            self.orphan.take_if(|_| is_free);
-        }
-        Ok(())
+    async fn recover(&mut self, client: &mut LockClient, error: &RequestError) -> Result<(), Error> {
+        client.fail_over(error, self.deadline.remaining().min(self.probes.interval)).await
     }
 }
 
-/// Returns an `OWNER` for the request. A mere label gets a random suffix, without which two processes with the same
-/// label would take the lock over from each other.
-fn owner(request: &Request<'_>) -> String {
+/// Returns `--owner`, or its default.
+fn label(request: &Request<'_>) -> String {
     let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     // The parent is `run` itself for its keeper, and the script that goes on to hold the lock for `lock`.
     let process = || if request.takes_over { host() } else { format!("{}:{}", host(), parent_id()) };
-    let name = request.options.owner.clone().unwrap_or_else(process);
-    if request.takes_over { name } else { format!("{name}/{:016x}", SystemEntropy.jitter()) }
+    request.options.owner.clone().unwrap_or_else(process)
 }
 
 /// Returns the message for a lock that was refused. It names the holder if `RINSPECT` shows one: the lock may have been
@@ -200,7 +188,8 @@ async fn refusal(client: &mut LockClient, request: &Request<'_>) -> String {
 
 /// Returns the message that names the holder.
 async fn holder(client: &mut LockClient, request: &Request<'_>) -> Option<String> {
-    let reply = client.ask(&["RINSPECT", request.key], RUN_CONNECT_TIMEOUT).await.ok()?;
+    let (proxy, connection) = current(client);
+    let reply = connection.ask(proxy, &["RINSPECT", request.key], RUN_CONNECT_TIMEOUT).await.ok()?;
     Some(format!("{HELD}: {}", describe_holder(&reply)?))
 }
 

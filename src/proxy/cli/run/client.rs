@@ -1,20 +1,22 @@
-//! The client with which `run` sends lock commands. It reconnects as needed, and fails over between several proxies.
+//! The connections on which `run` drives the client crate's protocol. Unlike that crate's own, they are not shared, and
+//! have the proxy's address syntax, name resolution and password files.
 
-use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, io};
 
+use redlock_proxy_client::Error;
+use redlock_proxy_client::protocol::{Call, Moment, RequestError, Session, Transport, Value};
 use tokio::time::timeout;
 
 use super::embedded::Embedded;
 use super::options::{Source, SourceArgs};
 use crate::cli::args::shown;
 use crate::cli::failover::Proxies;
-use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, Status, lacks_option, printable};
-use crate::clock::Clock;
+use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, Status, printable};
 use crate::config::{Endpoint, Secret, Tcp, URL_VARIABLE};
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_KEEPALIVE, RUN_KEEPALIVE_PROBES};
-use crate::lock::Moment;
 use crate::net::{self, Conversation};
 use crate::protocol::{Answer, encode_request};
 
@@ -25,47 +27,6 @@ const TCP: Tcp = Tcp {
     keepalive_probes: RUN_KEEPALIVE_PROBES,
     user_timeout: None,
 };
-
-/// Why one request to one proxy did not succeed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum RequestError {
-    /// The proxy sent this error reply.
-    #[error("{0}")]
-    Reply(String),
-    /// The connection was refused or closed.
-    #[error("{0}")]
-    Failed(String),
-    /// The proxy did not answer in time, and may still act on the request.
-    #[error("{0}")]
-    Silent(String),
-}
-
-impl RequestError {
-    pub(super) fn timeout(proxy: &Endpoint, time_limit: Duration) -> Self {
-        Self::Silent(format!("{}: no answer within {}", proxy.address, shown(time_limit)))
-    }
-
-    fn io(proxy: &Endpoint, error: &io::Error) -> Self {
-        use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
-        let text = format!("{}: {error}", proxy.address);
-        match error.kind() {
-            TimedOut | HostUnreachable | NetworkUnreachable => Self::Silent(text),
-            _ => Self::Failed(text),
-        }
-    }
-
-    pub(super) fn lacks_option(&self) -> bool {
-        matches!(self, Self::Reply(words) if lacks_option(words.as_bytes()))
-    }
-
-    pub(super) fn is_no_quorum(&self) -> bool {
-        matches!(self, Self::Reply(words) if words.starts_with("NOQUORUM"))
-    }
-
-    pub(super) fn class(&self) -> ErrorClass {
-        if let Self::Reply(words) = self { classify_error(words) } else { ErrorClass::Retry }
-    }
-}
 
 /// Why a lock could not be acquired, extended or released. Each variant holds the message for the user.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,80 +41,59 @@ pub(super) enum Failure {
     Invalid(String),
 }
 
-/// How a client that wants a lock should react to an error reply.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ErrorClass {
-    /// The error may be transient: retry.
-    Retry,
-    /// The proxy rejected the `WAIT` time as too long, and allows at most this many milliseconds.
-    WaitAtMost(u64),
-    /// The request is invalid, so retrying cannot help.
-    Invalid(String),
-    /// The server will never serve the request: access is denied, or it is not a redlock-proxy.
-    Fatal(String),
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::NotAcquired => Self::Refused(error.to_string()),
+            Error::Invalid(reason) => Self::Invalid(reason),
+            Error::Denied(reply) => Self::Unavailable(with_remedy(&reply)),
+            Error::Unavailable(reason) => Self::Unavailable(reason),
+            other => Self::Lost(other.to_string()),
+        }
+    }
 }
 
-/// The proxy's reply to a successful `RLOCK`: the token, the validity and any fencing token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Granted {
-    pub(super) token: String,
-    /// When the request was sent. The validity counts from then.
-    pub(super) sent_at: Moment,
-    pub(super) validity: Duration,
-    pub(super) fence: Option<u64>,
+fn with_remedy(denial: &str) -> String {
+    const REMEDIES: [(&str, &str); 4] = [
+        ("NOAUTH", "no password was given; set REDLOCK_PROXY_URL=redis://[user]:password@host:port"),
+        ("WRONGPASS", "correct the user or the password in REDLOCK_PROXY_URL or --via"),
+        ("ERR AUTH", "remove the password from REDLOCK_PROXY_URL or --via"),
+        ("NOPERM", "give this user the permission, or name another user in REDLOCK_PROXY_URL or --via"),
+    ];
+    match REMEDIES.iter().find(|(code, _)| denial.starts_with(code)) {
+        Some((_, remedy)) => format!("{denial} ({remedy})"),
+        None => "the server is not a redlock-proxy: it does not know RLOCK".to_owned(),
+    }
 }
 
 /// A client of the current one of several proxies.
-pub(super) struct LockClient {
-    pub(super) proxies: Proxies,
-    pub(super) connection: Connection,
+pub(super) type LockClient = Session<Link>;
+
+/// The proxies, and a connection to the one that has answered last.
+pub(super) struct Link {
+    proxies: Arc<[Endpoint]>,
+    connection: Connection,
 }
 
-impl LockClient {
-    /// Creates a client for the proxies at `addresses`. Fails if an address is invalid or selects a database.
-    fn new(addresses: &[String]) -> Result<Self, String> {
-        let proxies = Proxies::parse(addresses)?;
-        if let Some(proxy) = proxies.all().iter().find(|proxy| proxy.database != 0) {
-            return Err(format!("{}: a proxy address must not include a database", proxy.address));
-        }
-        Ok(Self { proxies, connection: Connection::default() })
+impl Transport for Link {
+    fn fork(&self) -> Self {
+        Self { proxies: Arc::clone(&self.proxies), connection: Connection::default() }
     }
 
-    /// Sends `command` until a proxy decides it: to every proxy once, and then with backoff until `deadline`.
-    pub(super) async fn request(
-        &mut self,
-        command: &[String],
-        time_limit: Duration,
-        deadline: Moment,
-    ) -> Result<Answer, Failure> {
-        self.proxies.stay();
-        loop {
-            match self.ask(command, time_limit).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => self.fail_over(&error, deadline.since(now()).min(time_limit / 2)).await?,
-            }
-        }
+    async fn send(&mut self, call: Call<'_>) -> Result<Value, RequestError> {
+        let proxy = &self.proxies[call.proxy];
+        let words = call.command.words();
+        let answer = match call.receipt {
+            Some(receipt) => self.connection.exchange(proxy, &words, call.timeout, Some(receipt)).await,
+            None => self.connection.ask(proxy, &words, call.timeout).await,
+        };
+        answer.map(value)
     }
+}
 
-    /// Sends `command` to the current proxy.
-    pub(super) async fn ask(
-        &mut self,
-        command: &[impl AsRef<[u8]>],
-        time_limit: Duration,
-    ) -> Result<Answer, RequestError> {
-        self.connection.ask(self.proxies.current(), command, time_limit).await
-    }
-
-    /// Prepares a retry on the next proxy. Fails if `error` is permanent, or [`Proxies::fail_over`] gives up.
-    pub(super) async fn fail_over(&mut self, error: &RequestError, time_left: Duration) -> Result<(), Failure> {
-        self.connection = Connection::default();
-        match error.class() {
-            ErrorClass::Invalid(reason) => Err(Failure::Invalid(reason)),
-            ErrorClass::Fatal(reason) => Err(Failure::Unavailable(reason)),
-            _ if self.proxies.fail_over(time_left).await => Ok(()),
-            _ => Err(Failure::Unavailable(error.to_string())),
-        }
-    }
+/// Returns the client's current proxy, and its connection.
+pub(super) fn current(client: &mut LockClient) -> (&Endpoint, &mut Connection) {
+    (&client.transport.proxies[client.proxies.current()], &mut client.transport.connection)
 }
 
 /// A connection to a proxy, opened on demand. Cancelling a request closes it, which makes the proxy withdraw any grant.
@@ -165,7 +105,7 @@ impl Connection {
     pub(super) async fn open(&mut self, proxy: &Endpoint, time_limit: Duration) -> Result<(), RequestError> {
         if self.0.is_none() {
             let connected = timeout(time_limit, connect(proxy)).await;
-            self.0 = Some(connected.map_err(|_| RequestError::timeout(proxy, time_limit))??);
+            self.0 = Some(connected.map_err(|_| timed_out(proxy, time_limit))??);
         }
         Ok(())
     }
@@ -194,12 +134,12 @@ impl Connection {
     }
 
     /// Sends `command` once. If there is a `receipt`, sets it when the proxy has received the command.
-    pub(super) async fn exchange(
+    async fn exchange(
         &mut self,
         proxy: &Endpoint,
         command: &[impl AsRef<[u8]>],
         time_limit: Duration,
-        receipt: Option<&Cell<bool>>,
+        receipt: Option<&AtomicBool>,
     ) -> Result<Answer, RequestError> {
         let exchange = async {
             let mut open = match self.0.take() {
@@ -211,13 +151,13 @@ impl Connection {
                 encode_request(&Status::REQUEST, &mut open.output);
             }
             encode_request(&command.iter().map(AsRef::as_ref).collect::<Vec<_>>(), &mut open.output);
-            let mut answer = open.next_answer().await.map_err(|error| RequestError::io(proxy, &error))?;
+            let mut answer = open.next_answer().await.map_err(|error| io_error(proxy, &error))?;
             if let Some(receipt) = receipt {
-                receipt.set(true);
+                receipt.store(true, Ordering::Relaxed);
                 match open.next_answer().await {
                     Ok(next) => answer = next,
                     Err(_) if matches!(answer, Answer::Error(_)) => {}
-                    Err(error) => return Err(RequestError::io(proxy, &error)),
+                    Err(error) => return Err(io_error(proxy, &error)),
                 }
             }
             match answer {
@@ -229,13 +169,13 @@ impl Connection {
                 }
             }
         };
-        timeout(time_limit, exchange).await.unwrap_or_else(|_| Err(RequestError::timeout(proxy, time_limit)))
+        timeout(time_limit, exchange).await.unwrap_or_else(|_| Err(timed_out(proxy, time_limit)))
     }
 }
 
 /// Connects to `proxy`, and authenticates with its user and password.
 async fn connect(proxy: &Endpoint) -> Result<Conversation, RequestError> {
-    let failed = |error| RequestError::io(proxy, &error);
+    let failed = |error| io_error(proxy, &error);
     let socket = net::connect(proxy, Some(&TCP), RUN_CONNECT_TIMEOUT).await.map_err(failed)?;
     let mut open = Conversation::new(socket, MAX_REPLY_BYTES, MAX_DEPTH);
     let Some(words) = open.log_in(proxy).await.map_err(failed)? else { return Ok(open) };
@@ -254,92 +194,41 @@ pub(super) async fn open(source: &SourceArgs) -> Result<(LockClient, Option<Embe
             (vec![embedded.address()], Some(embedded))
         }
     };
-    let client = LockClient::new(&addresses).map_err(Failure::Invalid)?;
-    client.proxies.resolve_ahead().await;
-    Ok((client, embedded))
+    let proxies = Proxies::parse(&addresses).map_err(Failure::Invalid)?;
+    if let Some(proxy) = proxies.all().iter().find(|proxy| proxy.database != 0) {
+        return Err(Failure::Invalid(format!("{}: a proxy address must not include a database", proxy.address)));
+    }
+    proxies.resolve_ahead().await;
+
+    let link = Link { proxies: proxies.all().into(), connection: Connection::default() };
+    Ok((Session::new(link, proxies.rotation()), embedded))
 }
 
 pub(super) fn now() -> Moment {
-    Clock::System.now()
+    Moment::now()
 }
 
-/// Builds an `RLOCK` command, with `WAIT` unless `wait` is zero.
-pub(super) fn rlock(key: &str, ttl: Duration, owner: &str, options: &[String], wait: Duration) -> Vec<String> {
-    let mut command = ["RLOCK", key, &millis(ttl), "OWNER", owner].map(str::to_owned).to_vec();
-    command.extend_from_slice(options);
-    if !wait.is_zero() {
-        command.extend(["WAIT".to_owned(), millis(wait)]);
-    }
-    command
-}
-
-pub(super) fn rextend(key: &str, token: &str, ttl: Duration) -> [String; 4] {
-    ["REXTEND", key, token, &millis(ttl)].map(str::to_owned)
-}
-
-pub(super) fn runlock(key: &str, token: &str) -> [String; 3] {
-    ["RUNLOCK", key, token].map(str::to_owned)
-}
-
-fn millis(time: Duration) -> String {
-    time.as_millis().to_string()
-}
-
-/// Converts the reply to a successful `REXTEND`.
-pub(super) fn validity(millis: i64) -> Duration {
-    Duration::from_millis(u64::try_from(millis).unwrap_or(0))
-}
-
-/// Parses the reply to an `RLOCK` that was sent at `sent_at`. Returns `None` if it is not a grant.
-pub(super) fn granted(reply: &Answer, sent_at: Moment) -> Option<Granted> {
-    let Answer::Array(fields) = reply else { return None };
-    let (Answer::Bulk(token), Answer::Integer(validity)) = (fields.first()?, fields.get(1)?) else { return None };
-    let fence = match fields.get(2) {
-        Some(Answer::Integer(fence)) => u64::try_from(*fence).ok(),
-        _ => None,
-    };
-    let validity = Duration::from_millis(u64::try_from(*validity).ok()?);
-    Some(Granted { token: String::from_utf8(token.to_vec()).ok()?, sent_at, validity, fence })
-}
-
-/// Classifies the text of an error reply from the proxy.
-fn classify_error(words: &str) -> ErrorClass {
-    let max_ms = words.split_once("timeout is out of range: at most ").and_then(|(_, rest)| rest.split(' ').next());
-    if let Some(max_ms) = max_ms.and_then(|digits| digits.parse().ok()).filter(|max_ms| *max_ms > 0) {
-        return ErrorClass::WaitAtMost(max_ms);
-    }
-    let is = |starts: &[&str]| starts.iter().any(|start| words.starts_with(start));
-    let denied = |advice: &str| ErrorClass::Fatal(format!("{words} ({advice})"));
-    if is(&["NOAUTH"]) {
-        denied("no password was given; set REDLOCK_PROXY_URL=redis://[user]:password@host:port")
-    } else if is(&["WRONGPASS"]) {
-        denied("correct the user or the password in REDLOCK_PROXY_URL or --via")
-    } else if is(&["ERR AUTH"]) {
-        denied("remove the password from REDLOCK_PROXY_URL or --via")
-    } else if is(&["NOPERM"]) {
-        denied("give this user the permission, or name another user in REDLOCK_PROXY_URL or --via")
-    } else if is(&["ERR unknown command"]) {
-        ErrorClass::Fatal("the server is not a redlock-proxy: it does not know RLOCK".to_owned())
-    } else if is(&[
-        "ERR invalid",
-        "ERR key is",
-        "ERR names beginning",
-        "ERR value is",
-        "ERR syntax",
-        "ERR wrong number",
-    ]) {
-        ErrorClass::Invalid(words.to_owned())
-    } else {
-        ErrorClass::Retry
+/// Converts a reply for the client crate.
+pub(super) fn value(answer: Answer) -> Value {
+    match answer {
+        Answer::Null => Value::Nil,
+        Answer::Integer(number) => Value::Int(number),
+        Answer::Bulk(bytes) => Value::BulkString(bytes.into()),
+        Answer::Array(items) => Value::Array(items.into_iter().map(value).collect()),
+        // No lock command has such a reply, so its content does not matter.
+        Answer::Status(_) | Answer::Error(_) | Answer::Oversized => Value::SimpleString(String::new()),
     }
 }
 
-/// Extracts the maximum allowed ttl from the proxy's error reply `error`. Returns `None` if the error is not about a
-/// ttl that is out of range.
-pub(super) fn max_ttl(error: &str) -> Option<Duration> {
-    let (range, _) = error.strip_prefix("ERR invalid expire time")?.split_once(" milliseconds")?;
-    range.rsplit(' ').next()?.parse().ok().map(Duration::from_millis)
+pub(super) fn timed_out(proxy: &Endpoint, time_limit: Duration) -> RequestError {
+    RequestError::Silent(format!("{}: no answer within {}", proxy.address, shown(time_limit)))
 }
 
-#[cfg(test)]
-mod tests;
+fn io_error(proxy: &Endpoint, error: &io::Error) -> RequestError {
+    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+    let text = format!("{}: {error}", proxy.address);
+    match error.kind() {
+        TimedOut | HostUnreachable | NetworkUnreachable => RequestError::Silent(text),
+        _ => RequestError::Failed(text),
+    }
+}

@@ -7,6 +7,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::process::Stdio;
 
+use redlock_proxy_client::protocol::{JobStep, Moment, StopCause};
 use rustix::process::{Pid, Signal};
 use tokio::signal::unix::{Signal as Listener, SignalKind, signal};
 use tokio::sync::mpsc;
@@ -16,14 +17,12 @@ use super::command::{CommandChange, CommandSetup, CommandTree};
 use super::keeper::{Order, Report};
 use super::nesting::JobLock;
 use super::options::RunArgs;
-use super::renewal::HeldLock;
+use super::renewal::KeptLock;
 use super::signals::{SignalHistory, is_shutdown, is_terminating};
 use super::{LOST, RunEnd, TIMED_OUT};
 use crate::backoff::Backoff;
 use crate::cli::args::shown;
-use crate::clock::Clock;
 use crate::limits::{RUN_KILL_RETRY, RUN_POLL_INTERVAL, RUN_STRAGGLER_TIMEOUT};
-use crate::lock::{JobStep, Moment, StopCause};
 
 /// Supervises the user's command of `redlock-proxy run`, and its descendants, while the lock is held.
 pub(super) struct Job<'a> {
@@ -32,7 +31,7 @@ pub(super) struct Job<'a> {
     command: CommandTree,
     /// A duplicate of the user's command's stderr. The `--on-lost` command writes its output there.
     errors: OwnedFd,
-    lock: &'a mut HeldLock,
+    lock: &'a mut KeptLock,
     orders: &'a mut mpsc::Receiver<Order>,
     reports: &'a mpsc::UnboundedSender<Report>,
     children: Listener,
@@ -59,13 +58,13 @@ impl<'a> Job<'a> {
     pub(super) fn start(
         run: &'a RunArgs,
         setup: CommandSetup,
-        lock: &'a mut HeldLock,
+        lock: &'a mut KeptLock,
         orders: &'a mut mpsc::Receiver<Order>,
         reports: &'a mpsc::UnboundedSender<Report>,
     ) -> io::Result<Self> {
         let errors = setup.streams[2].try_clone()?;
         let children = signal(SignalKind::child())?;
-        let variables = JobLock { key: run.key.clone(), token: lock.token.clone(), fence: lock.fence };
+        let variables = JobLock { key: run.key.clone(), token: lock.held.token().to_owned(), fence: lock.held.fence() };
         let command = CommandTree::start(&run.command, &variables, setup, run.leave_daemons)?;
         Ok(Self {
             run,
@@ -92,11 +91,11 @@ impl<'a> Job<'a> {
         self.report(Report::Started { process: self.command.process() });
         loop {
             self.poll_command();
-            let now = Clock::System.now();
+            let now = Moment::now();
             if let Some((end, _)) = self.ended
                 && self.command.is_over()
             {
-                return match self.lock.holding.end_job(now, hold_end) {
+                return match self.lock.held.holding.end_job(now, hold_end) {
                     Some(StopCause::Lock) => LOST,
                     Some(StopCause::Time) => TIMED_OUT,
                     None => end,
@@ -133,7 +132,7 @@ impl<'a> Job<'a> {
         while let Some(change) = self.command.change() {
             match change {
                 CommandChange::Ended(end) => {
-                    self.ended = Some((end, Clock::System.now()));
+                    self.ended = Some((end, Moment::now()));
                     if self.command.is_over() {
                         return;
                     }
@@ -191,14 +190,14 @@ impl<'a> Job<'a> {
 
     fn kill(&mut self) {
         self.command.halt();
-        self.killed = Some(Clock::System.now());
+        self.killed = Some(Moment::now());
         self.has_reported_stragglers = false;
     }
 
     fn terminate(&mut self, cause: StopCause) {
         let reason = match cause {
             StopCause::Time => format!("it has run for {}, ending it", shown(self.run.timeout.unwrap_or_default())),
-            StopCause::Lock => format!("the lock cannot be kept, ending the command: {}", self.lock.error()),
+            StopCause::Lock => format!("the lock cannot be kept, ending the command: {}", self.lock.held.error()),
         };
         self.report(Report::Notice { text: reason });
         self.command.signal_all(Signal::TERM);

@@ -18,6 +18,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::Parser as _;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use redlock_proxy_client::protocol::{JobTimes, Moment};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
@@ -33,13 +34,12 @@ use super::command::CommandSetup;
 use super::job::Job;
 use super::nesting::join;
 use super::options::RunArgs;
-use super::renewal::HeldLock;
+use super::renewal::KeptLock;
 use super::signals::ignore_termination;
 use super::{LOST, RunEnd};
 use crate::cli::Exit;
 use crate::cli::args::{Arguments, Command};
 use crate::limits::RUN_ORDERS;
-use crate::lock::{JobTimes, Moment};
 use crate::telemetry::forward_notices;
 
 /// The entry point of the keeper. Reads the standard streams, the command line and then the orders of `run` from the
@@ -103,7 +103,7 @@ impl Keeper {
         let reports = self.reports.downgrade();
         forward_notices(move |text| _ = reports.upgrade().map(|reports| reports.send(Report::Notice { text })));
         let (client, embedded) = open(&self.run.source).await?;
-        if let Err(failure) = self.hold(client, streams, terminate).await {
+        if let Err(failure) = Box::pin(self.hold(client, streams, terminate)).await {
             self.report(failure.into());
         }
         // A failed request also has withdrawals and notices to deliver.
@@ -138,7 +138,7 @@ impl Keeper {
             is_nested = true;
             Ok(lock)
         };
-        let mut lock = tokio::select! {
+        let held = tokio::select! {
             biased;
             // `run` exited before the lock was acquired. Closing the connection withdraws any grant in flight.
             _ = self.orders.recv() => return Ok(()),
@@ -146,8 +146,8 @@ impl Keeper {
         };
         // Read the clock before `run` learns of the lock, so that the hold never ends later here than it does in `run`.
         let hold_end = now().after(self.run.hold.unwrap_or_default());
-        self.report(Report::Held { until: lock.holding.until() });
-        lock.reports = Some(self.reports.clone());
+        self.report(Report::Held { until: held.holding.until() });
+        let mut lock = KeptLock { held, reports: self.reports.clone() };
 
         if let Some(Order::Start { group }) = lock.renew_during(self.orders.recv()).await {
             let report = self.work(&mut lock, CommandSetup { streams, group }, hold_end).await;
@@ -162,9 +162,9 @@ impl Keeper {
     }
 
     /// Runs the user's command until it and all its descendants have exited, and returns the outcome.
-    async fn work(&mut self, lock: &mut HeldLock, setup: CommandSetup, hold_end: Moment) -> Report {
-        if !lock.holding.start_job(now()) {
-            let text = format!("the lock cannot be kept, not starting the command: {}", lock.error());
+    async fn work(&mut self, lock: &mut KeptLock, setup: CommandSetup, hold_end: Moment) -> Report {
+        if !lock.held.holding.start_job(now()) {
+            let text = format!("the lock cannot be kept, not starting the command: {}", lock.held.error());
             self.report(Report::Notice { text });
             return Report::Ended(LOST);
         }

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use redlock_proxy_client::protocol::{RequestError, Rotation};
 use tokio::time::{sleep, timeout};
 
-use super::client::{Connection, LockClient, RequestError};
-use crate::cli::failover::Proxies;
+use super::client::{Connection, LockClient, current, timed_out};
 use crate::cli::proxy::Status;
 use crate::config::Endpoint;
 use crate::limits::{RUN_PROBE_ATTEMPTS, RUN_PROBE_SPARE_CONNECTIONS, RUN_TTL_DEFAULT};
@@ -24,21 +24,23 @@ pub(super) struct Probes {
 
 impl Probes {
     /// Returns a timing that finds a working proxy within a third of the ttl, even if all others are silent.
-    pub(super) fn new(ttl: Duration, proxies: &Proxies) -> Self {
+    pub(super) fn new(ttl: Duration, proxies: Rotation) -> Self {
         let ttl = ttl.min(RUN_TTL_DEFAULT);
-        Self { interval: ttl / 12, timeout: ttl / 5 / (proxies.rotation().count() - 1).max(1) }
+        Self { interval: ttl / 12, timeout: ttl / 5 / (proxies.count() - 1).max(1) }
     }
 
     /// Probes the current proxy on the client's own connection, before a request is sent there.
     pub(super) async fn check(self, client: &mut LockClient) -> Result<Status, RequestError> {
-        let status = match client.ask(&Status::REQUEST, self.timeout).await {
+        let has_alternative = client.proxies.untried() > 1;
+        let (proxy, connection) = current(client);
+        let status = match connection.ask(proxy, &Status::REQUEST, self.timeout).await {
             Ok(info) => Status::of(&info),
             // The request itself will get the more useful error.
             Err(RequestError::Reply(_)) => Status::of(&Answer::Null),
             Err(error) => return Err(error),
         };
-        if !status.has_quorum && client.proxies.rotation().untried() > 1 {
-            return Err(no_quorum(client.proxies.current()));
+        if !status.has_quorum && has_alternative {
+            return Err(no_quorum(proxy));
         }
         Ok(status)
     }
@@ -51,7 +53,7 @@ impl Probes {
             match timeout(self.timeout, self.has_quorum(proxy, &mut connection, checked)).await {
                 Ok(true) => {}
                 Ok(false) => return no_quorum(proxy),
-                Err(_) => return RequestError::timeout(proxy, self.timeout),
+                Err(_) => return timed_out(proxy, self.timeout),
             }
         }
     }

@@ -2,15 +2,15 @@
 
 use std::env;
 use std::process::Command;
+use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use redlock_proxy_client::protocol::{self, Grant, HeldLock, Value};
 
 use super::acquire::Request;
-use super::client::{Failure, Granted, LockClient, now, rextend, validity};
-use super::renewal::HeldLock;
+use super::client::{Failure, Link, LockClient, now};
 use crate::limits::RUN_STEP_TIMEOUT;
 use crate::lock::Token;
-use crate::protocol::Answer;
 
 const KEY_VARIABLE: &str = "REDLOCK_KEY";
 pub(super) const TOKEN_VARIABLE: &str = "REDLOCK_TOKEN";
@@ -65,7 +65,7 @@ pub(super) async fn join(
     client: &mut LockClient,
     request: &Request<'_>,
     inherits_permit: bool,
-) -> Result<Option<HeldLock>, Failure> {
+) -> Result<Option<HeldLock<Link>>, Failure> {
     let Request { key, times, options, .. } = *request;
     // Parallel jobs under one permit would exceed the limit.
     if options.permits.is_some() && !inherits_permit {
@@ -78,8 +78,10 @@ pub(super) async fn join(
         };
         let sent_at = now();
         let deadline = sent_at.after(options.wait.unwrap_or_default());
-        let reply = client.request(&rextend(key, &token, times.ttl), RUN_STEP_TIMEOUT, deadline).await?;
-        let Answer::Integer(millis) = reply else { continue };
+        let lock = request.lock();
+        let extend = protocol::Command::Extend { lock: &lock, token: &token, ttl: times.ttl, within: None };
+        let reply = client.request(extend, RUN_STEP_TIMEOUT, deadline).await?;
+        let Value::Int(millis @ 0..) = reply else { continue };
         let mismatch = |text: &str| Err(Failure::Invalid(format!("an outer `run` holds this lock {text}")));
         if parsed.is_shared() && !options.shared {
             return mismatch("with --shared, which cannot be upgraded: remove --shared there, or add it here");
@@ -87,8 +89,10 @@ pub(super) async fn join(
         if options.fence && fence.is_none() {
             return mismatch("without a fencing token: add --fence there");
         }
-        let grant = Granted { token, fence, sent_at, validity: validity(millis) };
-        return HeldLock::confirm(client, key, times, grant).await.map(Some).map_err(Failure::Unavailable);
+        let grant = Grant { token, fence, sent_at, validity: Duration::from_millis(millis.unsigned_abs()) };
+        let mut held = HeldLock::new(client, lock, times, grant);
+        held.confirm().await.map_err(|error| Failure::Unavailable(error.to_string()))?;
+        return Ok(Some(held));
     }
     Ok(None)
 }

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use redlock_proxy_client::protocol::JobTimes;
 
 use crate::cli::args::{SettingsArgs, VIA_HELP, duration, key_and_value, named_proxies, shown};
 use crate::limits::{PERMITS, RUN_GRACE_DEFAULT, RUN_MIN_TTL, RUN_TTL_DEFAULT};
-use crate::lock::JobTimes;
 
 const USAGE: &str = "\
 redlock-proxy run [OPTIONS] <KEY> -- <COMMAND>...
@@ -177,18 +177,6 @@ pub(super) fn check_ttl(ttl: Duration) -> Result<(), String> {
         return Err(format!("--ttl {}: at least {}, or a busy machine loses the lock", shown(ttl), shown(RUN_MIN_TTL)));
     }
     Ok(())
-}
-
-impl RequestArgs {
-    /// Returns the extra RLOCK arguments for `--permits`, `--fence` or `--shared`.
-    pub(super) fn lock_options(&self) -> Vec<String> {
-        match self.permits {
-            Some(permits) => vec!["PERMITS".to_owned(), permits.to_string()],
-            None if self.fence => vec!["FENCE".to_owned()],
-            None if self.shared => vec!["SHARED".to_owned()],
-            None => Vec::new(),
-        }
-    }
 }
 
 impl SourceArgs {

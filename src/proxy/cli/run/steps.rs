@@ -9,9 +9,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use redlock_proxy_client::protocol::{Command, JobTimes, Moment, Value};
+use redlock_proxy_client::{Error, Lock};
 
 use super::acquire::{Request, take};
-use super::client::{Failure, LockClient, now, open, rextend, runlock};
+use super::client::{Failure, LockClient, now, open};
 use super::embedded::check_config;
 use super::nesting::TOKEN_VARIABLE;
 use super::options::{RequestArgs, SourceArgs, check_ttl};
@@ -20,8 +22,6 @@ use super::{LOST, RunEnd, end_by, print_message, stop_this_process};
 use crate::cli::args::duration;
 use crate::cli::{Exit, log, proxy};
 use crate::limits::RUN_STEP_TIMEOUT;
-use crate::lock::{JobTimes, Moment};
-use crate::protocol::Answer;
 use crate::telemetry::forward_notices;
 
 const LOCK_HELP: &str = "\
@@ -119,11 +119,12 @@ pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
         let request =
             Request { key, times, options, takes_over: *take_over, names_holder: true, is_direct: source.is_direct() };
         let held = take(client, &request, |text| print_message("lock", key, &text)).await?;
-        let fence = held.fence.map(|fence| format!("{fence}\n")).unwrap_or_default();
+        let fence = held.fence().map(|fence| format!("{fence}\n")).unwrap_or_default();
         let mut stdout = io::stdout();
-        if let Err(error) = write!(stdout, "{}\n{fence}", held.token).and_then(|()| stdout.flush()) {
+        if let Err(error) = write!(stdout, "{}\n{fence}", held.token()).and_then(|()| stdout.flush()) {
             // Without its token, the lock could only expire.
-            let _ = client.request(&runlock(key, &held.token), RUN_STEP_TIMEOUT, now()).await;
+            let release = Command::Unlock { lock: &request.lock(), token: held.token() };
+            let _ = client.request(release, RUN_STEP_TIMEOUT, now()).await;
             return Err(Failure::Unavailable(format!("cannot print the token: {error}")));
         }
         let validity = held.holding.until().since(now()).as_millis();
@@ -136,18 +137,20 @@ pub(in crate::cli) fn extend(ExtendArgs { ttl, within, holder }: &ExtendArgs) ->
     let began = now();
     holder.step("extend").run(async |client| {
         check_ttl(*ttl).map_err(Failure::Invalid)?;
-        let command = rextend(&holder.key, &holder.token()?, *ttl);
+        let lock = &Lock::new(&holder.key);
+        let token = &holder.token()?;
+        let command = |within| Command::Extend { lock, token, ttl: *ttl, within };
         let reclaimed = match within {
-            Some(within) => send_within(client, &command, began.after(*within)).await?,
+            Some(within) => send_within(client, command, began.after(*within)).await?,
             None => None,
         };
         let answer = match reclaimed {
             Some(answer) => answer,
-            None => holder.send(client, &command).await?,
+            None => holder.send(client, command(None)).await?,
         };
         match answer {
-            Answer::Integer(validity) => Ok(format!("locked for {}", proxy::duration(validity.unsigned_abs()))),
-            Answer::Null => Err(not_held()),
+            Value::Int(validity) => Ok(format!("locked for {}", proxy::duration(validity.unsigned_abs()))),
+            Value::Nil => Err(not_held()),
             _ => Err(Failure::Unavailable("unexpected reply to REXTEND".to_owned())),
         }
     })
@@ -155,20 +158,24 @@ pub(in crate::cli) fn extend(ExtendArgs { ttl, within, holder }: &ExtendArgs) ->
 
 /// Retries an extension with `WITHIN` until the validity ends at `until`. Returns `None` if only a plain extension can
 /// tell whether the lock is held.
-async fn send_within(client: &mut LockClient, command: &[String], until: Moment) -> Result<Option<Answer>, Failure> {
+async fn send_within<'a>(
+    client: &mut LockClient,
+    command: impl Fn(Option<Moment>) -> Command<'a>,
+    until: Moment,
+) -> Result<Option<Value>, Failure> {
     loop {
         let left = until.since(now());
         if left.as_millis() == 0 {
             return Ok(None);
         }
         // The rest of the validity is left for other proxies, in case this one hangs.
-        let within = left.min(RUN_STEP_TIMEOUT / 2).as_millis().to_string();
-        match client.ask(&[command, &["WITHIN".to_owned(), within]].concat(), RUN_STEP_TIMEOUT).await {
+        let within = until.min(now().after(RUN_STEP_TIMEOUT / 2));
+        match client.send(command(Some(within)), RUN_STEP_TIMEOUT).await {
             // A reclaim counts only within the previous validity.
             Ok(answer) => return Ok(Some(answer).filter(|_| now() < until)),
             Err(error) if error.lacks_option() => return Ok(None),
             Err(error) => match client.fail_over(&error, until.since(now()).min(RUN_STEP_TIMEOUT / 2)).await {
-                Err(Failure::Unavailable(_)) => return Ok(None),
+                Err(Error::Unavailable(_)) => return Ok(None),
                 other => other?,
             },
         }
@@ -178,9 +185,10 @@ async fn send_within(client: &mut LockClient, command: &[String], until: Moment)
 /// Runs `redlock-proxy unlock`: releases a held lock.
 pub(in crate::cli) fn unlock(UnlockArgs { holder }: &UnlockArgs) -> ExitCode {
     holder.step("unlock").run(async |client| {
-        match holder.send(client, &runlock(&holder.key, &holder.token()?)).await? {
-            Answer::Integer(0) => Err(not_held()),
-            Answer::Integer(_) => Ok("released".to_owned()),
+        let release = Command::Unlock { lock: &Lock::new(&holder.key), token: &holder.token()? };
+        match holder.send(client, release).await? {
+            Value::Int(0) => Err(not_held()),
+            Value::Int(_) => Ok("released".to_owned()),
             _ => Err(Failure::Unavailable("unexpected reply to RUNLOCK".to_owned())),
         }
     })
@@ -210,8 +218,8 @@ impl HolderArgs {
 
     /// Sends `command` until a proxy decides it. Tries every proxy once, and then retries with backoff for up to
     /// `--wait`.
-    async fn send(&self, client: &mut LockClient, command: &[String]) -> Result<Answer, Failure> {
-        client.request(command, RUN_STEP_TIMEOUT, now().after(self.wait.unwrap_or_default())).await
+    async fn send(&self, client: &mut LockClient, command: Command<'_>) -> Result<Value, Failure> {
+        Ok(client.request(command, RUN_STEP_TIMEOUT, now().after(self.wait.unwrap_or_default())).await?)
     }
 }
 

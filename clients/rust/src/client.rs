@@ -1,0 +1,125 @@
+//! The entry point: it starts a task for each request, and waits for its grant.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ClientConfig;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::connection::Endpoint;
+use crate::pool::{Pool, TIMEOUT};
+use crate::protocol::MIN_TTL;
+use crate::{Error, Lock, Term, task};
+
+/// The last replies may take this long after the end of a wait.
+pub(crate) const OVERTIME: Duration = Duration::from_millis(1_800);
+/// Separates an owner's label from its random suffix.
+pub(crate) const LABEL_END: char = '#';
+
+/// A client of the proxies of one set.
+///
+/// Clones are cheap, and share the connections. Those are opened on demand, and closed when the last clone and the
+/// last lock are gone.
+#[derive(Clone)]
+pub struct Client {
+    pub(crate) pool: Arc<Pool>,
+    /// `host:pid#`
+    owner_prefix: Arc<str>,
+    /// It has a receiver for each [`Cleanup`].
+    cleanups: watch::Sender<()>,
+}
+
+/// Keeps [`Client::flush`] waiting for as long as it exists.
+pub(crate) type Cleanup = watch::Receiver<()>;
+
+impl Client {
+    /// Creates a client for the proxies with these URLs: `redis://[[user]:password@]host:port`, the same with
+    /// `rediss://`, or `unix:///path`.
+    ///
+    /// TLS trusts the system's certificates, or those in the file that `SSL_CERT_FILE` names.
+    pub fn new(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, Error> {
+        Self::build(urls, None)
+    }
+
+    /// Like [`new`](Self::new), with a configuration for the `rediss://` URLs, such as one with a client certificate.
+    pub fn with_tls(urls: impl IntoIterator<Item = impl AsRef<str>>, tls: Arc<ClientConfig>) -> Result<Self, Error> {
+        Self::build(urls, Some(tls))
+    }
+
+    fn build(
+        urls: impl IntoIterator<Item = impl AsRef<str>>,
+        mut tls: Option<Arc<ClientConfig>>,
+    ) -> Result<Self, Error> {
+        let endpoints = urls.into_iter().map(|url| Endpoint::parse(url.as_ref().trim(), &mut tls));
+        Ok(Self {
+            pool: Arc::new(Pool::new(endpoints.collect::<Result<_, _>>()?)?),
+            owner_prefix: format!("{}:{}{LABEL_END}", host_name(), std::process::id()).into(),
+            cleanups: watch::Sender::new(()),
+        })
+    }
+
+    /// Takes the lock, and renews it until the term is released or dropped.
+    ///
+    /// Like [`tokio::sync::Mutex`], it is not re-entrant: pass the term on instead.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the queue, and releases a grant that was on its way.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime that has its I/O and time drivers.
+    pub async fn acquire(&self, lock: Lock) -> Result<Term, Error> {
+        self.acquire_as(lock, Arc::clone(&self.owner_prefix)).await
+    }
+
+    pub(crate) async fn acquire_as(&self, lock: Lock, owner_prefix: Arc<str>) -> Result<Term, Error> {
+        if lock.ttl < MIN_TTL {
+            return Err(Error::Invalid(format!("the ttl is {:?}, and must be at least {MIN_TTL:?}", lock.ttl)));
+        }
+
+        let limit = lock.wait.saturating_add(OVERTIME);
+        let (task, outcome) = task::spawn(self, lock, owner_prefix);
+        match timeout(limit, outcome).await {
+            Ok(Ok(outcome)) => Ok(Term::new(task, outcome?)),
+            Ok(Err(_)) => Err(Error::Unavailable(task::STOPPED.to_owned())),
+            Err(_) => Err(self.last_error().unwrap_or_else(|| Error::Unavailable(task::SILENCE.to_owned()))),
+        }
+    }
+
+    /// Returns the latest error that has caused a retry, unless a proxy has answered since.
+    ///
+    /// After a cancelled [`acquire`](Self::acquire), it tells an outage from a lock that stayed held.
+    pub fn last_error(&self) -> Option<Error> {
+        self.pool.last_error().map(Error::Unavailable)
+    }
+
+    /// Waits for up to 2 s until dropped terms and cancelled requests have released their locks.
+    ///
+    /// Call it before the runtime shuts down, or those locks stay blocked until they expire.
+    pub async fn flush(&self) {
+        let _ = timeout(TIMEOUT, self.cleanups.closed()).await;
+    }
+
+    pub(crate) fn begin_cleanup(&self) -> Cleanup {
+        self.cleanups.subscribe()
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("proxies", &self.pool.addresses()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(unix)]
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+#[cfg(not(unix))]
+fn host_name() -> String {
+    std::env::var("COMPUTERNAME").unwrap_or_default()
+}

@@ -1,0 +1,204 @@
+//! The connections that all locks of a client share.
+//!
+//! Replies come in order, so each proxy has three *lanes*: renewals queue neither behind new locks, nor behind the
+//! retries that wait for late votes. Only a request with `WAIT` has a connection to itself.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+use tokio::sync::OnceCell;
+
+use crate::Error;
+use crate::connection::{Connection, Endpoint};
+use crate::protocol::{Call, Command, Moment, RequestError, Rotation, Session, Transport};
+
+/// After this time, a proxy counts as silent.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
+/// For how long a renewal may delay the others in its lane.
+const QUICK_RENEWAL: Duration = Duration::from_millis(500);
+/// The number of connections to a proxy that are kept for later waits.
+const IDLE_CONNECTIONS: usize = 4;
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct Pool {
+    proxies: Vec<Proxy>,
+    health: Mutex<Health>,
+}
+
+/// What the latest requests have shown.
+struct Health {
+    /// New sessions start here.
+    rotation: Rotation,
+    last_error: Option<String>,
+}
+
+impl Pool {
+    pub(crate) fn new(endpoints: Vec<Endpoint>) -> Result<Self, Error> {
+        let Some(rotation) = Rotation::new(endpoints.len()) else {
+            return Err(Error::Invalid("a client needs the URL of at least one proxy".to_owned()));
+        };
+        let proxies = endpoints.into_iter().map(Proxy::new).collect();
+        Ok(Self { proxies, health: Mutex::new(Health { rotation, last_error: None }) })
+    }
+
+    pub(crate) fn session(self: &Arc<Self>) -> Session<Arc<Self>> {
+        Session::new(Arc::clone(self), lock(&self.health).rotation)
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.proxies.iter().map(|proxy| proxy.endpoint.address().to_string()).collect()
+    }
+
+    pub(crate) fn last_error(&self) -> Option<String> {
+        lock(&self.health).last_error.clone()
+    }
+
+    /// Records a transient error. New sessions avoid the proxy, since a short wait may end before it has tried all.
+    pub(crate) fn on_failure(&self, proxy: usize, error: &RequestError) {
+        let mut health = lock(&self.health);
+        health.last_error = Some(error.to_string());
+        if health.rotation.current() == proxy {
+            health.rotation.advance();
+            health.rotation.stay();
+        }
+        drop(health);
+
+        self.proxies[proxy].log(error);
+    }
+
+    fn on_success(&self, proxy: usize) {
+        let mut health = lock(&self.health);
+        health.last_error = None;
+        health.rotation.settle(proxy);
+    }
+}
+
+impl Transport for Arc<Pool> {
+    fn fork(&self) -> Self {
+        Arc::clone(self)
+    }
+
+    async fn send(&mut self, call: Call<'_>) -> Result<Value, RequestError> {
+        let reply = self.proxies[call.proxy].send(call).await;
+        match &reply {
+            Err(error) if error.is_transient() => self.on_failure(call.proxy, error),
+            _ => self.on_success(call.proxy),
+        }
+        reply
+    }
+}
+
+struct Proxy {
+    endpoint: Endpoint,
+    taking: Lane,
+    keeping: Lane,
+    retrying: Lane,
+    idle: Mutex<Vec<Connection>>,
+    next_log: Mutex<Moment>,
+}
+
+impl Proxy {
+    fn new(endpoint: Endpoint) -> Self {
+        Self {
+            endpoint,
+            taking: Lane::default(),
+            keeping: Lane::default(),
+            retrying: Lane::default(),
+            idle: Mutex::default(),
+            next_log: Mutex::new(Moment::now()),
+        }
+    }
+
+    async fn send(&self, call: Call<'_>) -> Result<Value, RequestError> {
+        let Call { command, timeout, .. } = call;
+        let encode = || command.encode();
+        match command {
+            Command::Lock { wait: Duration::ZERO, .. } => self.taking.send(&self.endpoint, encode, timeout).await,
+            // Boxing the rare path keeps the task of every lock small.
+            Command::Lock { .. } => Box::pin(self.wait(command, timeout)).await,
+            Command::Extend { .. } if call.awaits_late_votes => {
+                self.retrying.send(&self.endpoint, encode, timeout).await
+            }
+            Command::Extend { lock, token, ttl, within } => {
+                // Further hedges would only queue behind this one, which fails soon enough.
+                if let Some(receipt) = call.receipt {
+                    receipt.store(true, Ordering::Relaxed);
+                }
+                let shortened = || {
+                    let within = within.map(|end| end.min(Moment::now().after(QUICK_RENEWAL)));
+                    Command::Extend { lock, token, ttl, within }.encode()
+                };
+                self.keeping.send(&self.endpoint, shortened, timeout.min(TIMEOUT)).await
+            }
+            Command::Unlock { .. } | Command::Inspect { .. } => {
+                self.keeping.send(&self.endpoint, encode, timeout).await
+            }
+        }
+    }
+
+    /// Sends a request that blocks its connection. Cancelling it closes that, and so leaves the queue.
+    async fn wait(&self, command: Command<'_>, timeout: Duration) -> Result<Value, RequestError> {
+        let idle = std::iter::from_fn(|| lock(&self.idle).pop()).find(Connection::is_usable);
+        let connection = match idle {
+            Some(connection) => connection,
+            None => self.endpoint.connect(timeout).await?,
+        };
+
+        // After an error, the proxy may be about to close the connection.
+        let reply = connection.send(|| command.encode(), timeout).await?;
+        let mut idle = lock(&self.idle);
+        if idle.len() < IDLE_CONNECTIONS {
+            idle.push(connection);
+        }
+        Ok(reply)
+    }
+
+    fn log(&self, error: &RequestError) {
+        let mut next_log = lock(&self.next_log);
+        if next_log.has_passed() {
+            *next_log = Moment::now().after(LOG_INTERVAL);
+            drop(next_log);
+            tracing::warn!(proxy = %self.endpoint.address(), %error, "a request has failed, and is retried");
+        }
+    }
+}
+
+/// A shared connection, which is replaced when it fails.
+#[derive(Default)]
+struct Lane(Mutex<Arc<Dial>>);
+
+/// One attempt to connect. All requests that wait for it share its outcome, and none queues for a dial of its own.
+type Dial = OnceCell<Result<Connection, RequestError>>;
+
+impl Lane {
+    async fn send(
+        &self,
+        endpoint: &Endpoint,
+        encode: impl FnOnce() -> Cmd,
+        timeout: Duration,
+    ) -> Result<Value, RequestError> {
+        match self.current().get_or_init(|| Box::pin(endpoint.connect(timeout))).await {
+            Ok(connection) => connection.send(encode, timeout).await.inspect_err(|_| {
+                // Replacing a silent connection closes it, and the proxy then withdraws its late grants.
+                self.current();
+            }),
+            Err(error) => Err(error.clone()),
+        }
+    }
+
+    /// Returns the current dial, after replacing one that has failed.
+    fn current(&self) -> Arc<Dial> {
+        let mut dial = lock(&self.0);
+        if dial.get().is_some_and(|outcome| !outcome.as_ref().is_ok_and(Connection::is_usable)) {
+            *dial = Arc::default();
+        }
+        Arc::clone(&dial)
+    }
+}
+
+/// Ignores poisoning: no critical section here leaves its data inconsistent.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

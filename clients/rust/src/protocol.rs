@@ -1,0 +1,25 @@
+//! The client side of the lock protocol: failover, retries and hedged renewals, over any [`Transport`].
+//!
+//! [`Client`](crate::Client) and `redlock-proxy run` are both built on it. They differ in their connections, and in how
+//! they notice a failed proxy during a wait ([`Strategy`]). This module is public only for `run`, and may change in any
+//! release.
+
+mod acquisition;
+mod command;
+mod holding;
+mod renewal;
+mod rotation;
+mod session;
+mod time;
+mod transport;
+
+pub use redis::Value;
+
+pub use self::acquisition::{Acquisition, Owners, Strategy};
+pub use self::command::{Command, Grant};
+pub use self::holding::{Holding, HoldingStep, JobStep, JobTimes, MARGIN, MIN_TTL, StopCause};
+pub use self::renewal::{Event, HeldLock};
+pub use self::rotation::{FIRST_BACKOFF, Rotation};
+pub use self::session::Session;
+pub use self::time::Moment;
+pub use self::transport::{Call, RequestError, Transport};

@@ -1,0 +1,129 @@
+//! One request to one proxy, and the ways in which it fails.
+
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use redis::Value;
+
+use super::command::Command;
+use crate::Error;
+
+/// Delivers requests to the proxies, and connects as needed.
+pub trait Transport: Send + Sized + 'static {
+    /// Returns a transport to the same proxies, for a concurrent request.
+    #[must_use]
+    fn fork(&self) -> Self;
+
+    /// Sends one request. An error reply is an `Err`.
+    fn send(&mut self, call: Call<'_>) -> impl Future<Output = Result<Value, RequestError>> + Send;
+}
+
+/// A command, with the instructions for its delivery.
+#[derive(Clone, Copy)]
+pub struct Call<'a> {
+    /// The proxy's index.
+    pub proxy: usize,
+    pub command: Command<'a>,
+    pub timeout: Duration,
+    /// Whether a renewal needs all of its `WITHIN`. A transport that shares connections may shorten the others, so that
+    /// they do not delay the replies after them.
+    pub awaits_late_votes: bool,
+    /// The transport sets this to ask that the proxy get no further hedges for now.
+    pub receipt: Option<&'a AtomicBool>,
+}
+
+impl<'a> Call<'a> {
+    pub fn new(proxy: usize, command: Command<'a>, timeout: Duration) -> Self {
+        Self { proxy, command, timeout, awaits_late_votes: false, receipt: None }
+    }
+}
+
+/// Why one request to one proxy did not succeed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum RequestError {
+    /// The proxy sent this error reply.
+    #[error("{0}")]
+    Reply(String),
+    /// The request has certainly not reached the proxy.
+    #[error("{0}")]
+    Unsent(String),
+    /// The connection failed.
+    #[error("{0}")]
+    Failed(String),
+    /// The proxy did not answer in time.
+    #[error("{0}")]
+    Silent(String),
+}
+
+impl RequestError {
+    /// Whether this is one of the two errors with which an older proxy answers an option that it does not know.
+    pub fn lacks_option(&self) -> bool {
+        self.starts_with(&["ERR wrong number", "ERR syntax"])
+    }
+
+    pub(crate) fn is_no_quorum(&self) -> bool {
+        self.starts_with(&["NOQUORUM"])
+    }
+
+    /// Whether the proxy may have executed the request, or still may.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        matches!(self, Self::Failed(_) | Self::Silent(_))
+    }
+
+    /// Returns the proxy's `max_wait_ms`, if the request has exceeded it.
+    pub(crate) fn max_wait(&self) -> Option<Duration> {
+        let Self::Reply(text) = self else { return None };
+        let (_, rest) = text.split_once("timeout is out of range: at most ")?;
+        let millis = rest.split(' ').next()?.parse().ok()?;
+        (millis > 0).then(|| Duration::from_millis(millis))
+    }
+
+    /// Returns the caller's error, if this one is known to be permanent.
+    pub(crate) fn permanent(&self) -> Option<Error> {
+        const DENIED: &[&str] = &["NOAUTH", "WRONGPASS", "ERR AUTH", "NOPERM", "ERR unknown command"];
+        const INVALID: &[&str] = &["ERR invalid", "ERR key is", "ERR names beginning", "ERR value is"];
+
+        if self.starts_with(DENIED) {
+            return Some(Error::Denied(self.to_string()));
+        }
+        (self.starts_with(INVALID) || self.lacks_option()).then(|| Error::Invalid(self.to_string()))
+    }
+
+    /// Whether a retry is known to be worthwhile. An unknown `ERR` is neither transient nor permanent.
+    pub(crate) fn is_transient(&self) -> bool {
+        if self.starts_with(&["ERR"]) {
+            return self.starts_with(&["ERR max number", "ERR the proxy is shutting down"]);
+        }
+        self.permanent().is_none()
+    }
+
+    fn starts_with(&self, prefixes: &[&str]) -> bool {
+        matches!(self, Self::Reply(text) if prefixes.iter().any(|prefix| text.starts_with(prefix)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_classified_as_transient_or_permanent() {
+        let reply = |text: &str| RequestError::Reply(text.to_owned());
+        for text in [
+            "NOQUORUM 1 of 3 primaries answered, 2 needed: a:1 connection refused",
+            "ERR the proxy is shutting down",
+            "ERR max number of waiters reached",
+            "LOADING Redis is loading the dataset in memory",
+        ] {
+            assert!(reply(text).is_transient() && reply(text).permanent().is_none(), "{text}");
+        }
+        for text in ["NOAUTH Authentication required.", "ERR unknown command 'RLOCK', with args"] {
+            assert_eq!(reply(text).permanent(), Some(Error::Denied(text.to_owned())));
+        }
+
+        let invalid = "ERR invalid expire time in 'rlock' command: 4 to 60000 milliseconds";
+        assert_eq!(reply(invalid).permanent(), Some(Error::Invalid(invalid.to_owned())));
+        let too_long = reply("ERR timeout is out of range: at most 3600000 milliseconds");
+        assert_eq!(too_long.max_wait(), Some(Duration::from_secs(3_600)));
+    }
+}

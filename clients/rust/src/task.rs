@@ -1,0 +1,187 @@
+//! The task that owns a lock from its first attempt to its release.
+//!
+//! The caller only has a [`Handle`], and dropping that *dismisses* the task. No request is ever cancelled along with the
+//! caller's future, so a cancelled wait, an unread grant and a dropped term all end in the same cleanup.
+
+mod short_waits;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::Value;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+use self::short_waits::ShortWaits;
+use crate::client::Cleanup;
+use crate::pool::{Pool, TIMEOUT};
+use crate::protocol::{Acquisition, Command, Event, HeldLock, JobTimes, Moment, Owners};
+use crate::{Client, Error, Lock};
+
+pub(crate) const STOPPED: &str = "the lock's task has stopped, as when its runtime shuts down";
+pub(crate) const SILENCE: &str = "no proxy has answered in time";
+
+type Outcome = Result<Granted, Error>;
+
+/// What the caller learns of a grant. The token stays with the task.
+pub(crate) struct Granted {
+    pub(crate) owner: String,
+    pub(crate) fence: Option<u64>,
+    pub(crate) validity: watch::Receiver<Validity>,
+}
+
+pub(crate) enum Validity {
+    Until(Moment),
+    Ended(Error),
+}
+
+impl Validity {
+    /// Both sides call this under the channel's lock, so no renewal can revive a term that was seen to have expired.
+    pub(crate) fn remaining(&self) -> Result<Duration, Error> {
+        match self {
+            Self::Until(end) => match end.remaining() {
+                Duration::ZERO => Err(Error::Lost("it was not renewed in time".to_owned())),
+                left => Ok(left),
+            },
+            Self::Ended(loss) => Err(loss.clone()),
+        }
+    }
+}
+
+pub(crate) fn spawn(client: &Client, lock: Lock, owner_prefix: Arc<str>) -> (Handle, oneshot::Receiver<Outcome>) {
+    let (dismiss, signal) = oneshot::channel();
+    let (report, outcome) = oneshot::channel();
+    let task = Task { client: client.clone(), lock, dismissal: Dismissal { signal, cleanup: None } };
+    let task = tokio::spawn(task.run(owner_prefix, report));
+    (Handle { client: client.clone(), dismiss: Some(dismiss), task }, outcome)
+}
+
+pub(crate) struct Handle {
+    client: Client,
+    dismiss: Option<oneshot::Sender<Cleanup>>,
+    task: JoinHandle<Result<(), Error>>,
+}
+
+impl Handle {
+    /// Dismisses the task, and waits for its release.
+    pub(crate) async fn finish(mut self) -> Result<(), Error> {
+        self.dismiss();
+        // The lock of a task that has stopped expires.
+        (&mut self.task).await.unwrap_or(Ok(()))
+    }
+
+    fn dismiss(&mut self) {
+        // The cleanup begins here, and not when the task wakes, so that an immediate flush waits for it.
+        if let Some(dismiss) = self.dismiss.take() {
+            let _ = dismiss.send(self.client.begin_cleanup());
+        }
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.dismiss();
+    }
+}
+
+/// The task's end of a [`Handle`].
+struct Dismissal {
+    signal: oneshot::Receiver<Cleanup>,
+    /// It is kept until the task ends.
+    cleanup: Option<Cleanup>,
+}
+
+impl Dismissal {
+    fn has_arrived(&self) -> bool {
+        self.cleanup.is_some() || !self.signal.is_empty()
+    }
+
+    /// Cancel safe.
+    async fn arrived(&mut self) {
+        if !self.signal.is_terminated() {
+            self.cleanup = (&mut self.signal).await.ok();
+        }
+    }
+}
+
+struct Task {
+    client: Client,
+    lock: Lock,
+    dismissal: Dismissal,
+}
+
+impl Task {
+    /// Fails if the release finds the lock broken.
+    async fn run(mut self, owner_prefix: Arc<str>, report: oneshot::Sender<Outcome>) -> Result<(), Error> {
+        let deadline = Moment::now().after(self.lock.wait);
+        let times = JobTimes { ttl: self.lock.ttl, grace: Duration::ZERO, limit: None };
+        let mut session = self.client.pool.session();
+        let mut strategy = ShortWaits::new(&self.client, &self.lock, deadline, &mut self.dismissal);
+        let mut acquisition = Acquisition::new(&mut session, &self.lock, Owners::Unique(&owner_prefix));
+
+        // A report fails only if the caller is gone, and has therefore dismissed the task.
+        let mut held = match acquisition.run(&mut strategy, times, deadline).await {
+            Ok(held) => held,
+            Err(error) => {
+                let _ = report.send(Err(error));
+                acquisition.clean_up(TIMEOUT).await;
+                return Ok(());
+            }
+        };
+        let (publisher, validity) = watch::channel(Validity::Until(held.holding.until()));
+        let _ = report.send(Ok(Granted { owner: acquisition.into_owner(), fence: held.fence(), validity }));
+
+        tokio::select! {
+            biased;
+            () = self.dismissal.arrived() => {}
+            loss = keep(&mut held, &publisher) => publisher.send_modify(|validity| *validity = Validity::Ended(loss)),
+        }
+        let until = held.holding.until();
+        let (_, _, token) = held.into_parts();
+
+        // After a loss, the remaining records still protect work that has yet to stop.
+        self.dismissal.arrived().await;
+        if release(&self.client.pool, &self.lock, &token).await == Release::WasGone && !until.has_passed() {
+            tracing::warn!(keys = ?self.lock.keys, "the lock was broken before its release: others may have held it");
+            return Err(Error::Broken);
+        }
+        Ok(())
+    }
+}
+
+/// Renews the lock, and publishes each new validity. Returns why that has ended.
+async fn keep(held: &mut HeldLock<Arc<Pool>>, publisher: &watch::Sender<Validity>) -> Error {
+    let mut is_held = held.holding.start_job(Moment::now());
+    while is_held {
+        is_held = match held.next().await {
+            Event::Renewed(end) => publisher.send_if_modified(|validity| {
+                let is_in_time = validity.remaining().is_ok();
+                if is_in_time {
+                    *validity = Validity::Until(end);
+                }
+                is_in_time
+            }),
+            Event::Delayed => true,
+            Event::Gone if !held.holding.until().has_passed() => return Error::Broken,
+            Event::Gone | Event::Job(_) => false,
+        };
+    }
+    Error::Lost(held.error().to_owned())
+}
+
+#[derive(PartialEq, Eq)]
+enum Release {
+    /// The token held the lock, or the replies cannot tell.
+    Done,
+    /// The token had certainly lost one of the keys.
+    WasGone,
+}
+
+/// Releases a lock. It tries until that has expired.
+async fn release(pool: &Arc<Pool>, lock: &Lock, token: &str) -> Release {
+    let mut session = pool.session();
+    let reply = session.request(Command::Unlock { lock, token }, TIMEOUT, Moment::now().after(lock.ttl)).await;
+
+    let lacks_keys = matches!(reply, Ok(Value::Int(count)) if usize::try_from(count) != Ok(lock.keys.len()));
+    if lacks_keys && !session.has_repeated { Release::WasGone } else { Release::Done }
+}
