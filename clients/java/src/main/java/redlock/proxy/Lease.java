@@ -1,0 +1,305 @@
+package redlock.proxy;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import io.netty.util.Timeout;
+import java.lang.System.Logger.Level;
+import java.util.BitSet;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
+import redlock.proxy.Proxy.Lane;
+
+/**
+ * Keeps a granted lock until it is released, is lost, or reaches its limit.
+ *
+ * <p>It has one timer and no thread. A renewal is hedged instead of timed out: until it succeeds,
+ * one proxy after another gets a request, and the earlier ones stay in flight.
+ *
+ * <p>The validity is read and prolonged under one lock, so a lease that was seen to have expired is
+ * never held again. Nothing is sent, and no callback runs, under that lock.
+ */
+final class Lease {
+  private static final int RENEWALS_PER_TTL = 3;
+  private static final int HEDGES_PER_TTL = 10;
+  private static final int RETRIES_PER_TTL = 24;
+  /** For how long a renewal may delay the others in its lane. */
+  private static final long QUICK_RENEWAL_NANOS = MILLISECONDS.toNanos(500);
+
+  private enum End {
+    RELEASED("was released"),
+    EXPIRED("was not renewed in time"),
+    BROKEN("was broken: others may have held it"),
+    LIMIT("has reached the time for which it may be held");
+
+    final String description;
+
+    End(String description) {
+      this.description = description;
+    }
+  }
+
+  /** The requests for one renewal. */
+  private static final class Round {
+    /** Completes when the round is over, which drops its unsent requests. */
+    final CompletableFuture<Void> done = new CompletableFuture<>();
+    /** The proxies at which a request waits for late votes. One each is enough. */
+    final BitSet retrying = new BitSet();
+
+    int attempts;
+    int proxy;
+  }
+
+  private record Attempt(Round round, int proxy, Lane lane, long ttlNanos, boolean hasWithin) {}
+
+  private final Proxies proxies;
+  private final Cleanup cleanup;
+  private final LockRequest request;
+  private final String token;
+  private final CompletableFuture<Void> lost = new CompletableFuture<>();
+  private volatile boolean isBroken;
+
+  // Guarded by this.
+  private long validUntil;
+  private long limitAt;
+  private long sendAt;
+  private long maxTtlNanos;
+  /** Whether its holder is done, and has left it to run until the limit. */
+  private boolean isLeft;
+
+  private boolean hasWithin = true;
+  private Round round = new Round();
+  private RequestException lastError;
+  private Timeout timer;
+  private End end;
+
+  private Lease(Proxies proxies, Cleanup cleanup, LockRequest request, String token) {
+    this.proxies = proxies;
+    this.cleanup = cleanup;
+    this.request = request;
+    this.token = token;
+    limitAt = Time.now() + request.limitNanos;
+    maxTtlNanos = request.ttlNanos;
+  }
+
+  /** The caller must have a reference to the resources. */
+  static Lease start(Proxies proxies, Cleanup cleanup, LockRequest request, Reply grant) {
+    proxies.resources.retain();
+    var lease = new Lease(proxies, cleanup, request, grant.token());
+    lease.prolong(grant.sentAt(), grant.validUntil(1));
+    return lease;
+  }
+
+  synchronized long remainingNanos() {
+    return end == null ? Time.until(Math.min(validUntil, limitAt)) : 0;
+  }
+
+  boolean isBroken() {
+    return isBroken;
+  }
+
+  /** Describes why no validity remains. */
+  synchronized LockLostException loss() {
+    End reason = end != null ? end : timedEnd();
+    boolean isOrphaned = reason == End.EXPIRED && proxies.closed.isDone();
+    String description = isOrphaned ? "has outlived its client" : reason.description;
+    return new LockLostException(
+        "the lock " + request + " " + description, reason == End.EXPIRED ? lastError : null);
+  }
+
+  void onLost(Consumer<? super LockLostException> callback) {
+    // Unlike a future, the executor passes the callback's exceptions to the uncaught handler.
+    lost.thenRun(() -> proxies.resources.callbacks.execute(() -> callback.accept(loss())));
+  }
+
+  /** Moves the limit of a valid lease, and renews it. Completes when that has been decided. */
+  CompletableFuture<Void> limitTo(long nanos) {
+    Round next = new Round();
+    Round previous;
+    synchronized (this) {
+      if (remainingNanos() == 0) {
+        return CompletableFuture.completedFuture(null);
+      }
+      limitAt = Time.now() + nanos;
+      sendAt = Time.now();
+      previous = round;
+      round = next;
+    }
+
+    previous.done.complete(null);
+    poll();
+    return next.done;
+  }
+
+  /** Like {@link #limitTo}, with extensions that cover as much of that time as the proxy allows. */
+  CompletableFuture<Void> leaveFor(long nanos) {
+    synchronized (this) {
+      isLeft = true;
+      maxTtlNanos = Time.FOREVER;
+    }
+    return limitTo(nanos);
+  }
+
+  /** Stops renewing, and releases the lock. */
+  CompletableFuture<Void> release() {
+    long remaining = remainingNanos();
+    long wasValidUntil = Time.now() + remaining;
+    boolean isFirst = finish(remaining > 0 ? End.RELEASED : timedEnd());
+
+    CompletableFuture<Boolean> released = cleanup.release(request, token);
+    if (isFirst) {
+      proxies.resources.release();
+    }
+    return released.thenAccept(
+        wasGone -> {
+          if (wasGone && Time.now() < wasValidUntil) {
+            isBroken = true;
+            Resources.LOG.log(Level.WARNING, "the lock {0} {1}", request, End.BROKEN.description);
+          }
+        });
+  }
+
+  /** Does what is due. */
+  private void poll() {
+    if (remainingNanos() > 0) {
+      nextAttempt().ifPresent(this::send);
+    } else if (timedEnd() == End.LIMIT) {
+      release();
+    } else if (finish(End.EXPIRED)) {
+      // The remaining records still protect work that has yet to stop.
+      proxies.resources.release();
+    }
+  }
+
+  private synchronized Optional<Attempt> nextAttempt() {
+    if (proxies.closed.isDone() && !isLeft) {
+      sendAt = Time.FOREVER;
+    }
+    if (end != null || Time.now() < sendAt) {
+      schedule();
+      return Optional.empty();
+    }
+    sendAt = Time.now() + Math.min(request.ttlNanos / HEDGES_PER_TTL, remainingNanos() / 2);
+    schedule();
+
+    boolean isFirst = round.attempts++ == 0;
+    round.proxy = isFirst ? proxies.current() : (round.proxy + 1) % proxies.count();
+    Lane lane = Lane.KEEPING;
+    if (!isFirst && !round.retrying.get(round.proxy)) {
+      round.retrying.set(round.proxy);
+      lane = Lane.RETRYING;
+    }
+
+    // An extension cannot be taken back, so it reaches only slightly beyond the limit.
+    long ttlNanos = Math.min(maxTtlNanos, LockRequest.ttlCovering(Time.until(limitAt)));
+    return Optional.of(new Attempt(round, round.proxy, lane, ttlNanos, hasWithin));
+  }
+
+  private void send(Attempt attempt) {
+    boolean isQuick = attempt.lane == Lane.KEEPING;
+    long longestNanos = isQuick ? QUICK_RENEWAL_NANOS : request.ttlNanos;
+    Supplier<Command> command =
+        () -> {
+          long withinNanos = attempt.hasWithin ? Math.min(remainingNanos(), longestNanos) : 0;
+          return Command.extend(request, token, attempt.ttlNanos, withinNanos);
+        };
+    long timeoutNanos = Proxies.TIMEOUT_NANOS + (isQuick ? 0 : longestNanos);
+
+    var pending = proxies.send(attempt.proxy, attempt.lane, command, timeoutNanos);
+    attempt.round.done.thenRun(() -> pending.cancel(false));
+    pending.whenComplete(
+        (reply, error) -> {
+          if (error != null) {
+            onFailure(attempt, RequestException.unwrap(error));
+          } else if (reply.isNull()) {
+            onGone();
+          } else {
+            onRenewed(attempt, reply);
+            attempt.round.done.complete(null);
+          }
+        });
+  }
+
+  private synchronized void onRenewed(Attempt attempt, Reply reply) {
+    // A success counts only within the previous validity.
+    if (attempt.round != round || remainingNanos() == 0) {
+      return;
+    }
+    round = new Round();
+    lastError = null;
+    // An old proxy may be upgraded at any time.
+    hasWithin = true;
+    prolong(reply.sentAt(), reply.validUntil(0));
+  }
+
+  private void onGone() {
+    if (remainingNanos() > 0 && finish(End.BROKEN)) {
+      proxies.resources.release();
+    }
+  }
+
+  private synchronized void onFailure(Attempt attempt, RequestException error) {
+    if (attempt.round != round || end != null) {
+      return;
+    }
+    lastError = error;
+    if (attempt.lane == Lane.RETRYING) {
+      round.retrying.clear(attempt.proxy);
+    }
+
+    // A proxy of version 0.4 lacks WITHIN, and only an error reveals the maximum ttl.
+    boolean isCorrected = hasWithin && error.lacksOption() || error.maxTtlNanos() < maxTtlNanos;
+    hasWithin &= !error.lacksOption();
+    maxTtlNanos = Math.min(maxTtlNanos, error.maxTtlNanos());
+
+    // Retries do not back off, because a long pause could miss the only chance.
+    boolean isImmediate = isCorrected || round.attempts <= proxies.count();
+    long pauseNanos = Math.min(request.ttlNanos / RETRIES_PER_TTL, remainingNanos() / 2);
+    sendAt = Math.min(sendAt, Time.now() + (isImmediate ? 0 : Time.jitter(pauseNanos)));
+    schedule();
+  }
+
+  private synchronized void prolong(long sentAt, long until) {
+    validUntil = Math.max(validUntil, until);
+    long intervalNanos = Math.min(request.ttlNanos, validUntil - sentAt) / RENEWALS_PER_TTL;
+    sendAt = sentAt + intervalNanos;
+    schedule();
+  }
+
+  private synchronized void schedule() {
+    if (timer != null) {
+      timer.cancel();
+    }
+    if (end == null) {
+      long delayNanos = Math.min(Time.until(sendAt), remainingNanos());
+      timer = proxies.resources.schedule(delayNanos, this::poll);
+    }
+  }
+
+  private synchronized End timedEnd() {
+    return limitAt <= validUntil ? End.LIMIT : End.EXPIRED;
+  }
+
+  /** Returns true the first time. The caller then releases the reference to the resources. */
+  private boolean finish(End reason) {
+    Round last;
+    boolean isLoss;
+    synchronized (this) {
+      if (end != null) {
+        return false;
+      }
+      isBroken = reason == End.BROKEN;
+      end = reason;
+      timer.cancel();
+      last = round;
+      isLoss = reason != End.RELEASED && !isLeft;
+    }
+
+    last.done.complete(null);
+    if (isLoss) {
+      lost.complete(null);
+    }
+    return true;
+  }
+}

@@ -1,0 +1,13 @@
+package redlock.proxy;
+
+/**
+ * A lock has ended, and another client may hold it. If renewals have failed, the cause is their
+ * last error.
+ */
+public final class LockLostException extends RedlockException {
+  private static final long serialVersionUID = 1;
+
+  LockLostException(String message, Throwable cause) {
+    super(message, cause);
+  }
+}

@@ -1,0 +1,107 @@
+package redlock.proxy;
+
+import static java.util.concurrent.TimeUnit.SECONDS;
+
+import io.lettuce.core.RedisURI;
+import java.lang.System.Logger.Level;
+import java.util.EnumMap;
+import java.util.Map;
+import java.util.Queue;
+import java.util.concurrent.ArrayBlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Supplier;
+
+/** The connections to one proxy. Only a request that waits for a lock has one to itself. */
+final class Proxy {
+  private static final int IDLE_CONNECTIONS = 4;
+  private static final long LOG_INTERVAL_NANOS = SECONDS.toNanos(10);
+
+  /** Replies come in order, so requests that may be slow are kept apart from urgent ones. */
+  enum Lane {
+    /** Requests for locks, without WAIT. */
+    TAKING,
+    /** Releases, and renewals with a short WITHIN. */
+    KEEPING,
+    /** Renewals that wait for late votes. */
+    RETRYING
+  }
+
+  private final Resources resources;
+  private final RedisURI uri;
+  private final String address;
+  private final Map<Lane, Connection> lanes = new EnumMap<>(Lane.class);
+  private final Queue<Connection> idle = new ArrayBlockingQueue<>(IDLE_CONNECTIONS);
+  private final AtomicLong nextLogAt = new AtomicLong();
+
+  Proxy(Resources resources, RedisURI uri) {
+    this.resources = resources;
+    this.uri = withoutClientInfo(uri);
+    this.address = uri.getSocket() != null ? uri.getSocket() : uri.getHost() + ":" + uri.getPort();
+  }
+
+  /** Returns the lane's connection, after replacing one that has failed. */
+  Connection lane(Lane lane, long timeoutNanos) {
+    Connection previous;
+    Connection next;
+    synchronized (lanes) {
+      previous = lanes.get(lane);
+      if (previous != null && previous.isUsable()) {
+        return previous;
+      }
+      next = new Connection(resources, uri, address, timeoutNanos);
+      lanes.put(lane, next);
+    }
+
+    if (previous != null) {
+      previous.retire("the connection was lost");
+    }
+    return next;
+  }
+
+  /** Sends a request that blocks its connection. Cancelling the result leaves the lock's queue. */
+  CompletableFuture<Reply> await(Supplier<Command> command, long timeoutNanos) {
+    Connection connection = borrow(timeoutNanos);
+    CompletableFuture<Reply> reply = connection.send(command, timeoutNanos);
+    reply.whenComplete(
+        (ignored, error) -> {
+          // After an error reply, the proxy may be about to close the connection.
+          if (error != null || !idle.offer(connection)) {
+            connection.close();
+          }
+        });
+    return reply;
+  }
+
+  void log(RequestException error) {
+    long now = Time.now();
+    long due = nextLogAt.get();
+    if (now >= due && nextLogAt.compareAndSet(due, now + LOG_INTERVAL_NANOS)) {
+      String format = "a request to {0} has failed, and is retried: {1}";
+      String reason = error.getMessage().replace(address + ": ", "");
+      Resources.LOG.log(Level.WARNING, format, address, reason);
+    }
+  }
+
+  private Connection borrow(long timeoutNanos) {
+    for (Connection connection = idle.poll(); connection != null; connection = idle.poll()) {
+      if (connection.isUsable()) {
+        return connection;
+      }
+      connection.close();
+    }
+    return new Connection(resources, uri, address, timeoutNanos);
+  }
+
+  /** CLIENT SETINFO would be relayed, and locks must not depend on the upstream. */
+  private static RedisURI withoutClientInfo(RedisURI uri) {
+    RedisURI copy = RedisURI.builder(uri).build();
+    try {
+      copy.setLibraryName("");
+      copy.setLibraryVersion("");
+    } catch (NoSuchMethodError expected) {
+      // Before 6.3, Lettuce does not send it.
+    }
+    return copy;
+  }
+}

@@ -1,0 +1,88 @@
+package redlock.proxy;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import io.lettuce.core.RedisCommandExecutionException;
+import java.security.cert.CertificateException;
+import java.util.concurrent.CompletionException;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/** One request to one proxy has failed. */
+final class RequestException extends Exception {
+  private static final long serialVersionUID = 1;
+  private static final Pattern TRANSIENT =
+      Pattern.compile("NOQUORUM|UPSTREAMDOWN|LOADING|ERR (max number|the proxy is shutting down)");
+  private static final Pattern UNKNOWN_OPTION = Pattern.compile("ERR (wrong number|syntax)");
+  private static final Pattern MAX_TTL =
+      Pattern.compile("ERR invalid expire time.* (\\d{1,12}) milliseconds");
+  private static final Pattern MAX_WAIT =
+      Pattern.compile("ERR timeout is out of range: at most (\\d{1,12}) milliseconds");
+
+  enum Kind {
+    /** The message is the proxy's error reply. */
+    REPLY,
+    /** The request has certainly not reached the proxy. */
+    UNSENT,
+    /** The proxy may have executed the request, or still may. */
+    IN_DOUBT
+  }
+
+  final Kind kind;
+
+  RequestException(Kind kind, String message, Throwable cause) {
+    // An outage causes one for each renewal, and the stack of an I/O thread tells nothing.
+    super(message, cause, false, false);
+    this.kind = kind;
+  }
+
+  /** Converts an error of Lettuce. It is of {@code kind} unless the proxy has replied. */
+  static RequestException of(Kind kind, String address, Throwable error) {
+    Throwable root = error;
+    boolean isTls = false;
+    for (; root.getCause() != null; root = root.getCause()) {
+      isTls |= root instanceof CertificateException;
+    }
+    if (root instanceof RedisCommandExecutionException) {
+      return new RequestException(Kind.REPLY, root.getMessage(), root);
+    }
+    String context = isTls ? ": the certificate is not accepted: " : ": ";
+    return new RequestException(kind, address + context + root, error);
+  }
+
+  /** Returns the exception with which a request's future, or one derived from it, has failed. */
+  static RequestException unwrap(Throwable error) {
+    Throwable cause = error instanceof CompletionException ? error.getCause() : error;
+    return cause instanceof RequestException known
+        ? known
+        : new RequestException(Kind.IN_DOUBT, cause.toString(), cause);
+  }
+
+  boolean isTransient() {
+    return kind != Kind.REPLY || TRANSIENT.matcher(getMessage()).lookingAt();
+  }
+
+  boolean isNoQuorum() {
+    return getMessage().startsWith("NOQUORUM");
+  }
+
+  /** Whether an older proxy does not know one of the request's options. */
+  boolean lacksOption() {
+    return UNKNOWN_OPTION.matcher(getMessage()).lookingAt();
+  }
+
+  /** Returns the proxy's maximum ttl if the request has exceeded it, and otherwise forever. */
+  long maxTtlNanos() {
+    return limit(MAX_TTL);
+  }
+
+  /** Returns the proxy's maximum wait if the request has exceeded it, and otherwise forever. */
+  long maxWaitNanos() {
+    return limit(MAX_WAIT);
+  }
+
+  private long limit(Pattern pattern) {
+    Matcher match = pattern.matcher(getMessage());
+    return match.lookingAt() ? MILLISECONDS.toNanos(Long.parseLong(match.group(1))) : Time.FOREVER;
+  }
+}

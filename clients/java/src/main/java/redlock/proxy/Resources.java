@@ -1,0 +1,117 @@
+package redlock.proxy;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+import static java.util.concurrent.TimeUnit.SECONDS;
+
+import io.lettuce.core.ClientOptions;
+import io.lettuce.core.RedisClient;
+import io.lettuce.core.RedisURI;
+import io.lettuce.core.SocketOptions;
+import io.lettuce.core.SslOptions;
+import io.lettuce.core.TimeoutOptions;
+import io.lettuce.core.api.StatefulRedisConnection;
+import io.lettuce.core.codec.StringCodec;
+import io.lettuce.core.metrics.CommandLatencyRecorder;
+import io.lettuce.core.protocol.ProtocolVersion;
+import io.lettuce.core.resource.ClientResources;
+import io.netty.util.HashedWheelTimer;
+import io.netty.util.Timeout;
+import io.netty.util.Timer;
+import io.netty.util.concurrent.DefaultThreadFactory;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.ThreadFactory;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.atomic.AtomicInteger;
+
+/**
+ * A client's daemon threads, and its instance of Lettuce. They are reference-counted, so that a
+ * lock can still be released after its client has been closed.
+ */
+final class Resources {
+  static final System.Logger LOG = System.getLogger("redlock.proxy");
+
+  /** The minimum that Lettuce accepts for each of its two pools. */
+  private static final int POOL_THREADS = 2;
+
+  private static final long TICK_MS = 20;
+
+  /** Runs the application's callbacks, which must not delay renewals. Its thread ends when idle. */
+  final Executor callbacks =
+      new ThreadPoolExecutor(0, 1, 1, SECONDS, new LinkedBlockingQueue<>(), daemon("callback"));
+
+  /** Almost all timeouts are cancelled, which a timing wheel does without waking its thread. */
+  private final Timer timer = new HashedWheelTimer(daemon("timer"), TICK_MS, MILLISECONDS);
+
+  private final AtomicInteger references = new AtomicInteger(1);
+  private final RedisClient lettuce;
+
+  Resources(SslOptions tls) {
+    lettuce =
+        RedisClient.create(
+            ClientResources.builder()
+                .ioThreadPoolSize(POOL_THREADS)
+                .computationThreadPoolSize(POOL_THREADS)
+                .commandLatencyRecorder(CommandLatencyRecorder.disabled())
+                .threadFactoryProvider(Resources::daemon)
+                .timer(timer)
+                .build());
+
+    // HELLO and PING would be relayed, and locks must not depend on the upstream.
+    lettuce.setOptions(
+        ClientOptions.builder()
+            .protocolVersion(ProtocolVersion.RESP2)
+            .pingBeforeActivateConnection(false)
+            .autoReconnect(false)
+            .timeoutOptions(TimeoutOptions.builder().timeoutCommands(false).build())
+            .socketOptions(SocketOptions.builder().tcpNoDelay(true).keepAlive(true).build())
+            .sslOptions(tls)
+            .build());
+  }
+
+  CompletableFuture<StatefulRedisConnection<String, String>> connect(RedisURI uri) {
+    // Lettuce may block while it loads classes or resolves a name.
+    return CompletableFuture.completedFuture(uri)
+        .thenComposeAsync(
+            target -> lettuce.connectAsync(StringCodec.UTF8, target),
+            lettuce.getResources().eventExecutorGroup());
+  }
+
+  /** Runs a task that does not block. */
+  Timeout schedule(long delayNanos, Runnable task) {
+    return timer.newTimeout(timeout -> task.run(), delayNanos, NANOSECONDS);
+  }
+
+  CompletableFuture<Void> delay(long nanos) {
+    var elapsed = new CompletableFuture<Void>();
+    schedule(nanos, () -> elapsed.complete(null));
+    return elapsed;
+  }
+
+  /** Adds a reference, unless the last one is gone. */
+  boolean retain() {
+    return references.getAndUpdate(count -> count == 0 ? 0 : count + 1) > 0;
+  }
+
+  void release() {
+    if (references.decrementAndGet() == 0) {
+      // The caller may be one of the threads that have to end.
+      callbacks.execute(this::shutDown);
+    }
+  }
+
+  private void shutDown() {
+    try {
+      lettuce.shutdown();
+    } finally {
+      timer.stop();
+      lettuce.getResources().shutdown();
+    }
+  }
+
+  private static ThreadFactory daemon(String name) {
+    return new DefaultThreadFactory("redlock-" + name, true);
+  }
+}

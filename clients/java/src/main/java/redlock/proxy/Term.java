@@ -1,0 +1,115 @@
+package redlock.proxy;
+
+import java.time.Duration;
+import java.util.Objects;
+import java.util.OptionalLong;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
+
+/**
+ * A held lock, which is renewed in the background until it is closed. Once it has ended, it is
+ * never held again.
+ *
+ * <p>It belongs to no thread: any may check or close it, including virtual ones.
+ */
+public final class Term implements AutoCloseable {
+  private final Lease lease;
+  private final String owner;
+  private final OptionalLong fence;
+  private final AtomicBoolean isClosed = new AtomicBoolean();
+
+  Term(Lease lease, String owner, OptionalLong fence) {
+    this.lease = lease;
+    this.owner = owner;
+    this.fence = fence;
+  }
+
+  /**
+   * Returns the fencing token. A later term has a larger one.
+   *
+   * @throws IllegalStateException if the request was not {@linkplain LockRequest#fenced fenced}
+   */
+  public long fence() {
+    return fence.orElseThrow(() -> new IllegalStateException("add fenced() to the request"));
+  }
+
+  /** Returns the owner that RINSPECT shows, which is unique to this term. */
+  public String owner() {
+    return owner;
+  }
+
+  /** Returns how long the lock is valid without a further renewal, or zero if it has ended. */
+  public Duration validity() {
+    return Duration.ofNanos(lease.remainingNanos());
+  }
+
+  /** Returns whether the lock is valid. It reads the clock, so it is right even after a pause. */
+  public boolean isHeld() {
+    return lease.remainingNanos() > 0;
+  }
+
+  /**
+   * Requires that the lock is valid. Call it before each step that must not run twice.
+   *
+   * @throws LockLostException if the lock has ended
+   */
+  public void check() {
+    if (!isHeld()) {
+      throw lease.loss();
+    }
+  }
+
+  /** Returns whether a renewal or the release has found the lock gone within its validity. */
+  public boolean isBroken() {
+    return lease.isBroken();
+  }
+
+  /**
+   * Adds a callback that runs once if the lock ends before it is closed, or already has. The
+   * callbacks of a client share one thread, which renewals do not need.
+   */
+  public void onLost(Consumer<? super LockLostException> callback) {
+    lease.onLost(Objects.requireNonNull(callback));
+  }
+
+  /**
+   * Replaces the {@linkplain LockRequest#holdAtMost limit} with one that counts from now, and waits
+   * up to 2 s for a renewal.
+   *
+   * @throws LockLostException if the lock has ended
+   */
+  public void holdAtMost(Duration limit) {
+    Time.awaitUninterruptibly(lease.limitTo(Time.nanos(limit)), Proxies.TIMEOUT_NANOS);
+    check();
+  }
+
+  /**
+   * Like {@link #close}, but the lock stays held for {@code delay}. That holds even if this process
+   * exits, for up to the proxy's {@code max_ttl_ms}.
+   */
+  public void closeAfter(Duration delay) {
+    long nanos = Time.nanos(delay);
+    if (isClosed.getAndSet(true)) {
+      return;
+    }
+
+    boolean wasHeld = isHeld();
+    Future<Void> done = wasHeld && nanos > 0 ? lease.leaveFor(nanos) : lease.release();
+    Time.awaitUninterruptibly(done, Proxies.TIMEOUT_NANOS);
+    if (!wasHeld) {
+      throw lease.loss();
+    }
+  }
+
+  /**
+   * Releases the lock, even if the thread is interrupted. If no proxy answers within 2 s, the
+   * release goes on in the background. A second call does nothing.
+   *
+   * @throws LockLostException if the lock had ended early
+   */
+  @Override
+  public void close() {
+    closeAfter(Duration.ZERO);
+  }
+}
