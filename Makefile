@@ -16,6 +16,7 @@ export REDLOCK_CACHE
 # tests prefer the pinned versions; `demo` prefers those that the user has installed.
 cached_tools := $(REDLOCK_CACHE)/bin
 test_environment = PATH="$(REDLOCK_CACHE)/python/bin:$(cached_tools):$$PATH" NODE_PATH="$(REDLOCK_CACHE)/node/node_modules"
+maven := MAVEN_OPTS="-XX:TieredStopAtLevel=1 $${MAVEN_OPTS:-}" mvn --batch-mode --no-transfer-progress --file clients/java
 
 .PHONY: help
 help: ## list the targets
@@ -58,7 +59,7 @@ test: setup ## unit tests, the simulation, and every feature on real servers (7 
 test-long: export RUST_TEST_THREADS ?= 8
 test-long: setup
 	@status=0; export $(test_environment); \
-	$(quick) --exclude redlock-core --lib -- $(long) || status=1; \
+	$(quick) --exclude redlock-core --exclude redlock-proxy-client --lib -- $(long) || status=1; \
 	$(optimized) $(light:%=--exclude %) --tests -- --skip random_worlds || status=1; \
 	$(optimized) --doc || status=1; \
 	$(optimized) --test suite -- $(long) || status=1; \
@@ -90,9 +91,9 @@ interop: setup ## clients, Redlock libraries and examples in their languages, th
 	$(if $(ONLY)$(NO_OUTAGE),,$(test_environment) $(CARGO) run --locked --package interop --bin outage)
 
 .PHONY: conformance
-conformance: setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (6 min)
+conformance: setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (9 min)
 	@scripts/tools interop
-	$(CARGO) build --locked --bin redlock-proxy --example holder
+	$(CARGO) build --locked --bin redlock-proxy --example holder --example driver
 	former=$$(scripts/former) && $(test_environment) REDLOCK_FORMER=$$former $(CARGO) run --locked --package interop --bin conformance -- $(ONLY)
 
 .PHONY: outage
@@ -124,7 +125,8 @@ compatibility: setup ## the previous release's own tests and packages against th
 
 .PHONY: torture
 torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, FORMER=, SET=key=value
-	@scripts/tools redis valkey faketime python node go
+	@scripts/tools redis valkey faketime python node go java
+	$(CARGO) build --locked --example driver
 	$(CARGO) build --locked --release --bin redlock-proxy
 	$(test_environment) $(CARGO) run --locked --release --package torture -- --minutes $(or $(MINUTES),30) \
 	  $(SEED:%=--seed %) $(SERVER:%=--server %) $(ONLY:%=--only %) $(FORMER:%=--former-proxy %) \
@@ -164,6 +166,8 @@ chart: ## render and validate the Helm chart, and run its pods and the sidecar's
 .PHONY: doc
 doc: ## build the API documentation; warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
+	@scripts/tools java
+	$(maven) javadoc:javadoc
 
 .PHONY: deny
 deny: ## check licences, banned and duplicate crates, and sources; works offline once cargo-deny is installed
@@ -172,8 +176,9 @@ deny: ## check licences, banned and duplicate crates, and sources; works offline
 	$(cached_tools)/cargo-deny --offline --locked check licenses bans sources
 
 .PHONY: lint
-lint: ## lint the Lua scripts, the Dockerfile, the workflows, the Helm chart, the benchmark's Go and the YAML files, and validate the Kubernetes manifests
-	@scripts/tools linters helm actionlint go luacheck
+lint: ## lint the Java package, the Lua scripts, the Dockerfile, the workflows, the Helm chart, the benchmark's Go and the YAML files, and validate the Kubernetes manifests
+	@scripts/tools linters helm actionlint go luacheck java
+	$(maven) -Dmaven.compiler.failOnWarning compile checkstyle:check
 	luacheck --quiet src/locks/primary/scripts src/adopt
 	cd bench/etcd && export PATH="$(cached_tools):$$PATH" && ! gofmt -l . | grep . && go vet ./...
 	PATH="$(cached_tools):$$PATH" actionlint .github/workflows/*.yaml

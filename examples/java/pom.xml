@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- A program needs only an ordinary Redis client to use redlock-proxy. -->
+<!-- The package brings Lettuce, whose logs slf4j-nop discards. `run` installs it from clients/java. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>redlock-proxy</groupId>
@@ -9,11 +9,10 @@
 
   <dependencies>
     <dependency>
-      <groupId>redis.clients</groupId>
-      <artifactId>jedis</artifactId>
-      <version>8.0.2</version>
+      <groupId>redlock-proxy</groupId>
+      <artifactId>redlock-proxy-client</artifactId>
+      <version>0.3.0</version>
     </dependency>
-    <!-- Discards Jedis' SLF4J logs; a real program has its own logging backend. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>

@@ -1,37 +1,34 @@
 //! Writes a report on only one host at a time, however long that takes.
 
-mod lock;
-
 use std::env::var;
-use std::error::Error;
 use std::process;
-use std::thread::sleep;
 use std::time::Duration;
 
-use lock::{Lock, Options};
-use redis::{Client, Commands};
+use redis::AsyncTypedCommands as _;
+use redlock_proxy_client::{Client, Error, Lock};
+use tokio::time::sleep;
 
-const PART: Duration = Duration::from_secs(3);
-
-fn main() -> Result<(), Box<dyn Error>> {
-    let port = var("PROXY_PORT").unwrap_or("6379".into());
-    let client = Client::open(format!("redis://127.0.0.1:{port}"))?;
-    let mut data = client.get_connection()?;
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let url = format!("redis://127.0.0.1:{}", var("PROXY_PORT").unwrap_or("6379".into()));
     let report = var("KEY_PREFIX").unwrap_or_default() + "report";
+    let locks = Client::new([&url])?;
+    let patient = redis::AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+    let mut data = redis::Client::open(url)?.get_multiplexed_async_connection_with_config(&patient).await?;
 
-    let options = Options { ttl: Duration::from_secs(6), wait: Duration::ZERO, fence: false };
-    let Some(mut lock) = Lock::take(&client, &report, options)? else {
-        println!("another host is at it");
-        return Ok(());
+    let term = match locks.acquire(Lock::new(&report).ttl(Duration::from_secs(6)).wait(Duration::ZERO)).await {
+        Err(Error::NotAcquired) => {
+            println!("another host is at it");
+            return Ok(());
+        }
+        outcome => outcome?,
     };
     for part in 1..=3 {
-        if !lock.is_good_for(PART)? {
-            return Err("the lock is lost, and another host may be at the report".into());
-        }
-        let _: u64 = data.rpush(format!("{report}:log"), format!("{} part {part} of 3", process::id()))?;
-        sleep(Duration::from_millis(2_500)); // the work
+        term.check()?;
+        data.rpush(format!("{report}:log"), format!("{} part {part} of 3", process::id())).await?;
+        sleep(Duration::from_millis(2_500)).await; // the work
     }
-    drop(lock);
+    term.release().await?;
     println!("the report is written");
     Ok(())
 }

@@ -1,26 +1,37 @@
-import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
+import java.time.Duration;
+import org.springframework.beans.factory.annotation.Value;
+import org.springframework.boot.ApplicationRunner;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.context.annotation.Bean;
 import org.springframework.data.redis.core.StringRedisTemplate;
+import redlock.proxy.LockRequest;
+import redlock.proxy.RedlockClient;
 
 /** Writes a report on only one host at a time, however long that takes. */
-public final class SpringReport {
-  public static void main(String[] args) throws InterruptedException {
-    int port = Integer.parseInt(System.getenv().getOrDefault("PROXY_PORT", "6379"));
-    String report = System.getenv().getOrDefault("KEY_PREFIX", "") + "report";
-    var factory = new LettuceConnectionFactory("127.0.0.1", port);
-    factory.afterPropertiesSet();
-    factory.start();
-    var template = new StringRedisTemplate(factory);
+@EnableAutoConfiguration
+public class SpringReport {
+  public static void main(String[] args) {
+    SpringApplication.run(SpringReport.class, args).close();
+  }
 
-    try (var lock = SpringLock.take(template, report, 6_000)) {
-      for (int part = 1; lock != null && part <= 3; part++) {
-        if (!lock.isGoodFor(3_000)) throw new IllegalStateException("the lock is lost");
-        String line = ProcessHandle.current().pid() + " part " + part + " of 3";
-        template.opsForList().rightPush(report + ":log", line);
-        Thread.sleep(2_500); // the work
+  @Bean
+  RedlockClient locks(@Value("${spring.data.redis.url}") String url) {
+    return RedlockClient.create(url);
+  }
+
+  @Bean
+  ApplicationRunner write(
+      RedlockClient locks, StringRedisTemplate data, @Value("${KEY_PREFIX:}report") String report) {
+    return arguments -> {
+      try (var term = locks.acquire(LockRequest.of(report).ttl(Duration.ofSeconds(6)))) {
+        for (int part = 1; part <= 3; part++) {
+          term.check();
+          data.opsForList().rightPush(report + ":log", term.owner() + " part " + part + " of 3");
+          Thread.sleep(2_500); // the work
+        }
       }
-      System.out.println(lock == null ? "another host is at it" : "the report is written");
-    } finally {
-      factory.destroy();
-    }
+      System.out.println("the report is written");
+    };
   }
 }

@@ -1,7 +1,13 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Spring Data Redis over Lettuce, as spring-boot-starter-data-redis provides them. -->
+<!-- `run` installs the package from clients/java. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
+  <parent>
+    <groupId>org.springframework.boot</groupId>
+    <artifactId>spring-boot-dependencies</artifactId>
+    <version>4.1.0</version>
+    <relativePath/>
+  </parent>
   <groupId>redlock-proxy</groupId>
   <artifactId>example-spring</artifactId>
   <version>1</version>
@@ -9,20 +15,13 @@
 
   <dependencies>
     <dependency>
-      <groupId>org.springframework.data</groupId>
-      <artifactId>spring-data-redis</artifactId>
-      <version>3.5.3</version>
+      <groupId>redlock-proxy</groupId>
+      <artifactId>redlock-proxy-client</artifactId>
+      <version>0.3.0</version>
     </dependency>
     <dependency>
-      <groupId>io.lettuce</groupId>
-      <artifactId>lettuce-core</artifactId>
-      <version>6.8.1.RELEASE</version>
-    </dependency>
-    <!-- Discards their SLF4J logs; a real program has its own logging backend. -->
-    <dependency>
-      <groupId>org.slf4j</groupId>
-      <artifactId>slf4j-nop</artifactId>
-      <version>2.0.17</version>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-data-redis</artifactId>
     </dependency>
   </dependencies>
 </project>

@@ -42,7 +42,8 @@ async def relay(requests: asyncio.StreamReader, client: asyncio.StreamWriter) ->
 
 async def main() -> None:
     server = await asyncio.start_server(relay, "127.0.0.1", 0)
-    print(f"redis://127.0.0.1:{server.sockets[0].getsockname()[1]}", flush=True)
+    login = f":{PROXY.password}@" if PROXY.password else ""
+    print(f"redis://{login}127.0.0.1:{server.sockets[0].getsockname()[1]}", flush=True)
     while await asyncio.to_thread(sys.stdin.readline):
         resumed.set()
     # An orderly exit would report each open connection as cancelled.

@@ -13,6 +13,16 @@ CLIENTS = Path(__file__).resolve().parents[2] / "clients"
 BUILT = Path.cwd() / "packages"
 TSC = f"{CLIENTS}/node/node_modules/.bin/tsc --strict --types node --typeRoots {CLIENTS}/node/node_modules/@types"
 REPOSITORY = "git.invalid/redlock-proxy.git"
+POM = """<project>
+  <modelVersion>4.0.0</modelVersion><groupId>example</groupId><artifactId>example</artifactId><version>1</version>
+  <dependencies>{}</dependencies>
+</project>"""
+DEPENDENCY = "<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
+SPRING = [
+    DEPENDENCY.format("org.springframework.boot", "spring-boot-starter", "4.1.0"),
+    DEPENDENCY.format("net.javacrumbs.shedlock", "shedlock-spring", "7.10.1"),
+    DEPENDENCY.format("org.slf4j", "slf4j-api", "2.0.17"),
+]
 
 
 def blocks(package: str, language: str) -> list[str]:
@@ -25,8 +35,11 @@ class Readmes(unittest.TestCase):
     def setUp(self) -> None:
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
         clone = self.root / "redlock-proxy"
-        shutil.copytree(CLIENTS, clone / "clients", ignore=shutil.ignore_patterns("node_modules", "__pycache__"))
-        self.variables = os.environ | {
+        built = shutil.ignore_patterns("node_modules", "__pycache__", "target")
+        shutil.copytree(CLIENTS, clone / "clients", ignore=built)
+        # The variables of `cargo run` would make cargo rebuild ring.
+        inherited = {name: value for name, value in os.environ.items() if not re.match("CARGO_(PKG|MANIFEST)", name)}
+        self.variables = inherited | {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "REDLOCK_PROXY_URL": os.environ["PROXIES"],
             "REPOSITORY": REPOSITORY,
@@ -36,6 +49,11 @@ class Readmes(unittest.TestCase):
             "GIT_CONFIG_VALUE_0": f"https://{REPOSITORY.removesuffix('.git')}",
             "GIT_ALLOW_PROTOCOL": "https:file",
             "GOPRIVATE": "git.invalid",
+            "CARGO_NET_GIT_FETCH_WITH_CLI": "true",
+            "CARGO_TARGET_DIR": str(Path(os.environ["BUILT"]).parent),
+            "MAVEN_OPTS": f"-XX:TieredStopAtLevel=1 {os.environ.get('MAVEN_OPTS', '')}",
+            "LOGGING_LEVEL_ROOT": "error",
+            "SPRING_MAIN_BANNERMODE": "off",
             "PIP_NO_DEPS": "1",
             # For pip, 0 turns this option on.
             "PIP_NO_BUILD_ISOLATION": "0",
@@ -65,15 +83,15 @@ class Readmes(unittest.TestCase):
             self.shell(f"cmp '{CLIENTS.parent / name}' {installed}/{name}")
 
     def run_example(self, source: str, command: str) -> None:
-        """An example prints something. Only a leader goes on after that."""
-        if "campaign" not in source.lower():
+        """An example prints something. Only a leader or a scheduler goes on after that."""
+        if not re.search("campaign|@Scheduled", source, re.I):
             self.assertTrue(self.shell(command))
             return
         with subprocess.Popen(command.split(), cwd=self.folder, env=self.variables, stdout=subprocess.PIPE) as leader:
             assert leader.stdout
             line = leader.stdout.readline()
             leader.kill()
-        self.assertRegex(line, rb"leading with \d+")
+        self.assertRegex(line, rb"writing the report" if "@Scheduled" in source else rb"leading with \d+")
 
     def test_python(self) -> None:
         for script in blocks("python", "sh"):
@@ -114,6 +132,35 @@ class Readmes(unittest.TestCase):
             self.assert_licensed("$(go list -m -f '{{.Dir}}' redlock-proxy.invalid/redlock)")
         for number, source in enumerate(sources):
             self.run_example(source, f"bin/example{number}")
+
+    def test_rust(self) -> None:
+        sources = blocks("rust", "rust")
+        for script in blocks("rust", "sh"):
+            # With the workspace's versions, most dependencies are built already.
+            self.install(f"cargo init --lib --vcs none --name example && cp '{CLIENTS.parent}/Cargo.lock' .\n{script}")
+            (self.folder / "examples").mkdir()
+            for number, source in enumerate(sources):
+                (self.folder / f"examples/readme{number}.rs").write_text(source)
+            self.assertNotIn("warning", self.shell("cargo build --examples 2>&1"))
+        self.assert_licensed("redlock-proxy-client-*")
+        for number, source in enumerate(sources):
+            self.run_example(source, f"{os.environ['BUILT']}/examples/readme{number}")
+
+    def test_java(self) -> None:
+        *plain, spring = blocks("java", "java")
+        ways = zip(blocks("java", "sh"), [plain, [spring]], [[], SPRING], strict=True)
+        for script, sources, libraries in ways:
+            self.install(script)
+            (self.folder / "pom.xml").write_text(POM.format("".join(blocks("java", "xml") + libraries)))
+            self.shell("mvn org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies")
+            self.shell("jar --extract --file target/dependency/redlock-proxy-client-*.jar META-INF")
+            self.assert_licensed("META-INF")
+            for source in sources:
+                name = re.findall(r"^(?:package|public class) (\w+)", source, re.M)
+                (self.folder / f"{name[-1]}.java").write_text(source)
+                self.shell(f"javac -J-XX:TieredStopAtLevel=1 -cp 'target/dependency/*' -d classes {name[-1]}.java")
+                java = "java -XX:TieredStopAtLevel=1 -cp classes:target/dependency/*"
+                self.run_example(source, f"{java} {'.'.join(name)}")
 
 
 unittest.main()

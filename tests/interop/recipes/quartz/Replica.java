@@ -6,8 +6,10 @@ import org.quartz.Job;
 import org.quartz.JobExecutionContext;
 import org.quartz.JobExecutionException;
 import org.quartz.impl.StdSchedulerFactory;
-import redis.clients.jedis.RedisClient;
-import redis.clients.jedis.exceptions.JedisException;
+import redlock.proxy.LockLostException;
+import redlock.proxy.LockRequest;
+import redlock.proxy.RedlockClient;
+import redlock.proxy.Term;
 
 /** A replica with Quartz in it. */
 public final class Replica {
@@ -15,7 +17,7 @@ public final class Replica {
     @Override
     public void execute(JobExecutionContext context) throws JobExecutionException {
       try {
-        var lock = (Lock) context.getScheduler().getContext().get("lock");
+        var lock = (Term) context.getScheduler().getContext().get("lock");
         if (lock.isHeld()) new ProcessBuilder("./note", "ticks").start().waitFor();
       } catch (Exception cause) {
         throw new JobExecutionException(cause);
@@ -24,10 +26,9 @@ public final class Replica {
   }
 
   public static void main(String[] args) throws Exception {
-    var redis = RedisClient.create("127.0.0.1", 6379);
-    for (; ; Thread.sleep(1_000)) {
-      try (var lock = Lock.take(redis, "scheduler", 30_000)) {
-        if (lock == null) continue;
+    var locks = RedlockClient.create("redis://127.0.0.1:6379");
+    while (true) {
+      try (var lock = locks.acquire(LockRequest.of("scheduler"))) {
         var scheduler = new StdSchedulerFactory().getScheduler();
         try {
           scheduler.getContext().put("lock", lock);
@@ -38,8 +39,8 @@ public final class Replica {
         } finally {
           scheduler.shutdown(true);
         }
-      } catch (JedisException noQuorumOrNoProxy) {
-        System.err.println(noQuorumOrNoProxy);
+      } catch (LockLostException loss) {
+        System.err.println(loss);
       }
     }
   }

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Quartz and Jedis; what they need in turn is in libraries.sha256 beside it (scripts/java-classpath). -->
+<!-- Quartz and the package; what they need in turn is in libraries.sha256 beside it (scripts/java-classpath). -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>redlock-proxy</groupId>
@@ -14,11 +14,11 @@
       <version>2.5.0</version>
     </dependency>
     <dependency>
-      <groupId>redis.clients</groupId>
-      <artifactId>jedis</artifactId>
-      <version>8.0.2</version>
+      <groupId>redlock-proxy</groupId>
+      <artifactId>redlock-proxy-client</artifactId>
+      <version>0.3.0</version>
     </dependency>
-    <!-- Jedis logs by SLF4J; this throws it away, where a real program has its own. -->
+    <!-- Quartz logs by SLF4J; this throws it away, where a real program has its own. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>

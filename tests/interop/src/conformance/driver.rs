@@ -15,10 +15,12 @@ use crate::Stage;
 use crate::holder::shell;
 
 /// The name of each package, as that of its holder, and its driver.
-pub(crate) const DRIVERS: [(&str, &str); 3] = [
+pub(crate) const DRIVERS: [(&str, &str); 5] = [
     ("python", r#""$HERE/.venv/bin/python" driver.py"#),
     ("node", "node driver.mjs"),
     ("go", "env GORACE=halt_on_error=1 ./driver-go"),
+    ("java", "java @boot3 Driver"),
+    ("rust", r#""$BUILT/examples/driver""#),
 ];
 
 pub(crate) struct Driver {
@@ -68,7 +70,7 @@ impl Driver {
         if is_right { Ok(()) } else { Err(format!("{job}: {report:?} has none of {signs:?}\n{}", self.log())) }
     }
 
-    /// Returns the number of its tasks, timers or goroutines.
+    /// Returns the number of its tasks, timers, goroutines or threads.
     pub(crate) async fn tasks(&mut self) -> Result<usize, String> {
         self.say("count tasks").await;
         self.report("tasks").await?.parse().map_err(|error| format!("{error}"))

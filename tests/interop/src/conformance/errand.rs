@@ -17,7 +17,7 @@ const LONG: Duration = Duration::from_secs(600);
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// Requests that arrive at almost the same time are served in any order.
 const ARRIVAL_GAP: Duration = Duration::from_millis(250);
-/// How a refused connection reads in the three languages.
+/// How a refused connection reads in each language.
 const REFUSED: [&str; 2] = ["refused", "connect call failed"];
 
 #[derive(Debug, Clone, Copy)]

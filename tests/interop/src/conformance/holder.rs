@@ -27,18 +27,11 @@ pub(crate) struct Holder {
     command: &'static str,
 }
 
-impl Holder {
-    /// Whether it waits for the lock, and reconnects after a restart of its proxy.
-    pub(crate) fn waits(&self) -> bool {
-        self.level == Level::Complete || matches!(self.name, "java" | "rust" | "spring")
-    }
-}
-
 const fn holder(name: &'static str, level: Level, command: &'static str) -> Holder {
     Holder { name, level, command }
 }
 
-pub(crate) const HOLDERS: [Holder; 12] = [
+pub(crate) const HOLDERS: [Holder; 11] = [
     holder(
         "run",
         Level::Complete,
@@ -48,13 +41,12 @@ pub(crate) const HOLDERS: [Holder; 12] = [
     holder("asyncio", Level::Complete, r#""$HERE/.venv/bin/python" holder.py asyncio"#),
     holder("node", Level::Complete, "node holder.mjs"),
     holder("go", Level::Complete, "./holder-go"),
-    holder("java", Level::Renews, "java @java.arguments"),
+    holder("java", Level::Complete, "java @boot4 Holder"),
+    holder("rust", Level::Complete, r#""$BUILT/examples/holder""#),
     holder("ruby", Level::Renews, r#"ruby "$HERE/holder.rb""#),
     holder("shell", Level::Renews, r#"env LOCK_TTL=15 "$HERE/../../examples/shell/with-lock" "$KEY" "$HERE/job""#),
     holder("c", Level::Checks, "./holder-c"),
     holder("php", Level::Checks, r#"php "$HERE/holder.php""#),
-    holder("rust", Level::Checks, r#""$BUILT/examples/holder""#),
-    holder("spring", Level::Checks, "java @spring.arguments"),
 ];
 
 pub(crate) fn shell(stage: &Stage, line: &str) -> Command {

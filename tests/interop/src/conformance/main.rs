@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use futures_util::future::join_all;
-use support::{Fleet, Kind, Proxy, ProxyOptions};
+use support::{Fleet, Kind, Proxy, ProxyOptions, Server};
 use tokio::sync::{Barrier, Mutex};
 
 use driver::DRIVERS;
@@ -57,7 +57,7 @@ async fn main() -> ExitCode {
             test_packages(&stage, former.as_ref()).await;
         }
     };
-    // For 440 waiters, an unoptimized proxy needs a tenth of a core, which the other scenarios' processes do not leave.
+    // For 660 waiters, an unoptimized proxy needs a tenth of a core, which the other scenarios' processes do not leave.
     let [crowded @ Scenario::ManyWaiters, others @ ..] = SCENARIOS else { unreachable!("it is the first") };
     let (first, ()) = tokio::join!(Box::pin(crowded.run(&stage)), packages);
     let mut rows = vec![first];
@@ -76,7 +76,7 @@ async fn main() -> ExitCode {
     for failure in &failures {
         println!("FAILED {failure}");
     }
-    test_helpers(&stage).await;
+    test_java(&stage).await;
     test_programs(&stage).await;
     ExitCode::from(u8::from(!failures.is_empty()))
 }
@@ -97,10 +97,18 @@ async fn test_packages(stage: &Stage, program: &Path) {
     run_beside(stage, program, &commands).await;
 }
 
-/// Tests what the Java and Rust helpers do without faults: waits that run out, fencing tokens and closing.
-async fn test_helpers(stage: &Stage) {
-    let commands = ["java @test-java.arguments", "java @test-spring.arguments", r#""$BUILT/examples/holder" test"#];
-    run_beside(stage, &stage.built.join("redlock-proxy"), &commands).await;
+/// Runs the Java package's tests with both versions of Spring Boot. Those of the Rust package are in tests/suite.
+async fn test_java(stage: &Stage) {
+    let run = async |command| {
+        let fleet = Fleet::start(Kind::any(), 4).await;
+        // A request that does not wait must not fail because another JVM is starting.
+        let options = ProxyOptions::new(fleet.addresses().into_iter().take(3)).set("node_timeout_ms", 900);
+        let proxy = Proxy::start(stage.built.join("redlock-proxy"), options.password("secret").await_ready()).await;
+        run_test(stage, command, &format!("redis://:secret@{}", proxy.address()), &fleet[3]).await;
+    };
+    let commands = ["java @boot3 @junit -c ClientTest -c SpringTest", "java @boot4 @junit -c ClientTest -c SpringTest"];
+    join_all(commands.map(&run)).await;
+    run("java @boot4 @junit -c ScaleTest").await;
 }
 
 /// Runs the packages inside real servers, and the READMEs as they are printed.
@@ -110,23 +118,23 @@ async fn test_programs(stage: &Stage) {
     run_beside(stage, &stage.built.join("redlock-proxy"), &commands).await;
 }
 
-/// Runs `commands` side by side, with a proxy in `PROXIES` and an ordinary server in `SERVER`.
+/// Runs `commands` side by side, against one proxy.
 async fn run_beside(stage: &Stage, program: &Path, commands: &[&str]) {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let options = ProxyOptions::new(fleet.addresses().into_iter().take(3)).set("limits.waiters_per_key", 20);
     let proxy = Proxy::start(program, options.await_ready()).await;
-    let run = async |command| {
-        let output = shell(stage, command)
-            .env("PROXIES", format!("redis://{}", proxy.address()))
-            .env("SERVER", format!("redis://{}", fleet[3].address()))
-            .output()
-            .await
-            .expect("it starts");
-        assert!(
-            output.status.success(),
-            "{command}:\n{}",
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-        );
-    };
-    join_all(commands.iter().copied().map(&run)).await;
+    let url = format!("redis://{}", proxy.address());
+    join_all(commands.iter().map(|command| run_test(stage, command, &url, &fleet[3]))).await;
+}
+
+/// Runs `command` with `proxies` in `PROXIES`, and an ordinary server in `SERVER`.
+async fn run_test(stage: &Stage, command: &str, proxies: &str, server: &Server) {
+    let mut test = shell(stage, command);
+    test.env("PROXIES", proxies).env("SERVER", format!("redis://{}", server.address()));
+    let output = test.output().await.expect("it starts");
+    assert!(
+        output.status.success(),
+        "{command}:\n{}",
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+    );
 }

@@ -109,12 +109,9 @@ impl Scenario {
     fn applies_to(self, holder: &Holder) -> bool {
         holder.level == Level::Complete
             || match self {
-                Self::OneOfTwo(_) => false,
-                Self::LongWait => holder.waits(),
-                // Its waiters and its renewals share a pool.
-                Self::ManyWaiters => holder.name == "java",
+                Self::OneOfTwo(_) | Self::LongWait | Self::ManyWaiters => false,
                 // The other helpers leave the retry to their caller or their library.
-                Self::LateRequest => matches!(holder.name, "java" | "ruby" | "rust"),
+                Self::LateRequest => holder.name == "ruby",
                 _ => true,
             }
     }
@@ -210,9 +207,6 @@ impl Scenario {
             Self::LongOutage | Self::PausedClient | Self::BrokenLock => false,
             // Node renews on its event loop.
             Self::BlockedLoop => renews && running.holder.name != "node",
-            Self::OnlyProxy(ProxyFault::Restarted | ProxyFault::Killed) | Self::LongWait | Self::LateRequest => {
-                renews || running.holder.waits()
-            }
             _ => renews,
         };
         // A lock that the fault had ended would have expired before this.

@@ -111,9 +111,11 @@ impl Crew<'_> {
 
     async fn add_programs(&mut self) {
         let deployment = self.deployment;
-        for language in [Language::Python, Language::Node, Language::Go] {
+        let languages = [Language::Python, Language::Node, Language::Go, Language::Java, Language::Rust];
+        for (index, language) in languages.into_iter().enumerate() {
+            // At most three share a lock, so that each is served within its wait.
             for (role, lock) in
-                [(Role::Waiter, "packages/all".to_owned()), (Role::Keeper, format!("packages/{language:?}"))]
+                [(Role::Waiter, format!("packages/{}", index / 3)), (Role::Keeper, format!("packages/{language:?}"))]
             {
                 let home = self.next_home();
                 self.add(

@@ -29,6 +29,11 @@ pub(super) async fn build() {
     let status = go.current_dir(path("clients/go")).status().await.expect("`make torture` installs Go");
     assert!(status.success(), "the Go package does not build");
 
+    let mut java = Command::new(path("scripts/java-classpath"));
+    let status = java.arg(path("tests/conformance/java/boot4")).stdout(Stdio::null()).status().await;
+    assert!(status.expect("the script exists").success(), "the Java package does not build");
+    assert!(rust_driver().exists(), "the Rust package's driver is missing: run `cargo build --example driver`");
+
     for library in LIBRARIES {
         Library::start(library, support::free_port()).await;
     }
@@ -39,6 +44,8 @@ pub(super) enum Language {
     Python,
     Node,
     Go,
+    Java,
+    Rust,
 }
 
 pub(super) struct Package(Piped);
@@ -59,6 +66,13 @@ impl Package {
                 node
             }
             Language::Go => Command::new(go_driver()),
+            Language::Java => {
+                let mut java = Command::new("java");
+                java.args(["@options", "-cp", "boot4/target/classes:boot4/target/lib/*", "Driver"]);
+                java.current_dir(path("tests/conformance/java"));
+                java
+            }
+            Language::Rust => Command::new(rust_driver()),
         };
         let urls: Vec<_> = proxies.iter().map(|address| format!("redis://{address}")).collect();
         let mut package = Self(Piped::start(command.env("PROXIES", urls.join(",")).stderr(Stdio::null())));
@@ -176,6 +190,10 @@ impl Piped {
 
 fn path(in_repository: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(in_repository)
+}
+
+fn rust_driver() -> PathBuf {
+    std::env::current_exe().expect("this program has a path").with_file_name("../debug/examples/driver")
 }
 
 fn go_driver() -> PathBuf {

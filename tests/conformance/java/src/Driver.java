@@ -1,0 +1,78 @@
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import io.lettuce.core.RedisURI;
+import io.lettuce.core.SslOptions;
+import java.io.BufferedReader;
+import java.io.File;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.stream.Stream;
+import redlock.proxy.LockRequest;
+import redlock.proxy.RedlockClient;
+import redlock.proxy.RedlockException;
+import redlock.proxy.Term;
+
+/** Takes and releases locks with the Java package, as its input says. */
+final class Driver {
+  public static void main(String[] args) throws IOException {
+    var urls = Stream.of(System.getenv("PROXIES").split(",")).map(RedisURI::create).toList();
+    var tls = SslOptions.builder();
+    if (urls.get(0).isSsl() && System.getenv("SSL_CERT_FILE") != null) {
+      tls.trustManager(new File(System.getenv("SSL_CERT_FILE")));
+    }
+    var locks = RedlockClient.create(urls, tls.build());
+
+    Map<String, Job> jobs = new HashMap<>();
+    var input = new BufferedReader(new InputStreamReader(System.in));
+    for (String line = input.readLine(); line != null; line = input.readLine()) {
+      String[] words = line.split(" ");
+      switch (words[0]) {
+        case "take" -> jobs.compute(words[1], (name, previous) -> new Job(locks, words)).start();
+        case "give" -> jobs.get(words[1]).done.complete(null);
+        case "cancel" -> jobs.get(words[1]).interrupt();
+        default -> System.out.println(words[1] + " " + Thread.activeCount());
+      }
+    }
+    System.exit(0);
+  }
+
+  private static final class Job extends Thread {
+    final CompletableFuture<Void> done = new CompletableFuture<>();
+
+    private final RedlockClient locks;
+    private final LockRequest request;
+    private final long patienceMs;
+
+    Job(RedlockClient locks, String[] words) {
+      super(words[1]);
+      this.locks = locks;
+      var exclusive = LockRequest.of(words[2]).ttl(Duration.ofMillis(Long.parseLong(words[3])));
+      request =
+          switch (words[4]) {
+            case "shared" -> exclusive.shared();
+            case "permits" -> exclusive.permits(2);
+            default -> exclusive;
+          };
+      patienceMs = Long.parseLong(words[5]);
+    }
+
+    @Override
+    public void run() {
+      CompletableFuture.delayedExecutor(patienceMs, MILLISECONDS, Runnable::run)
+          .execute(this::interrupt);
+      try (Term term = locks.acquire(request)) {
+        System.out.println(getName() + " held");
+        term.onLost(loss -> done.complete(null));
+        done.join();
+      } catch (InterruptedException | RedlockException e) {
+        System.out.println(getName() + " failed " + e + ", caused by " + e.getCause());
+        return;
+      }
+      System.out.println(getName() + " released");
+    }
+  }
+}

@@ -1,0 +1,238 @@
+import static java.util.concurrent.TimeUnit.SECONDS;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.util.UUID;
+import java.util.concurrent.Callable;
+import java.util.concurrent.locks.Lock;
+import net.javacrumbs.shedlock.core.LockExtender;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.provider.redis.spring.RedisLockProvider;
+import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
+import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
+import org.junit.jupiter.api.Nested;
+import org.junit.jupiter.api.Test;
+import org.springframework.boot.SpringApplication;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
+import org.springframework.integration.leader.DefaultCandidate;
+import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
+import redlock.proxy.RedlockClient;
+import redlock.proxy.Term;
+import redlock.proxy.shedlock.RedlockProvider;
+import redlock.proxy.spring.RedlockRegistry;
+
+/** The package in a Spring Boot application. */
+final class SpringTest {
+  private static final RedlockClient rival = RedlockClient.create(Rig.PROXY);
+  private static final ConfigurableApplicationContext context = start();
+  private static final Tasks tasks = context.getBean(Tasks.class);
+
+  /** The scheduler comes first, so that Spring by itself would destroy it last. */
+  @EnableSchedulerLock(defaultLockAtMostFor = "1h")
+  static class Application {
+    @Bean
+    ThreadPoolTaskScheduler scheduler() {
+      var scheduler = new ThreadPoolTaskScheduler();
+      scheduler.setWaitForTasksToCompleteOnShutdown(true);
+      scheduler.setAwaitTerminationMillis(Rig.PATIENCE.toMillis());
+      return scheduler;
+    }
+
+    @Bean
+    RedlockClient locks() {
+      return RedlockClient.create(Rig.PROXY);
+    }
+
+    @Bean
+    LettuceConnectionFactory connections() {
+      var server = LettuceConnectionFactory.createRedisConfiguration(System.getenv("SERVER"));
+      return new LettuceConnectionFactory(server);
+    }
+
+    @Bean
+    RedlockRegistry registry(RedlockClient locks) {
+      return new RedlockRegistry(locks, "registry", Rig.SHORT_TTL);
+    }
+
+    /** Chooses the provider by the lock's name. */
+    @Bean
+    LockProvider provider(RedlockClient locks, LettuceConnectionFactory connections) {
+      var own = new RedlockProvider(locks, "shedlock", Rig.SHORT_TTL);
+      var reference = new RedisLockProvider.Builder(connections).safeUpdate(true).build();
+      return lock -> (lock.getName().startsWith("redis") ? reference : own).lock(lock);
+    }
+
+    @Bean
+    Tasks tasks() {
+      return new Tasks();
+    }
+  }
+
+  /** A task that ShedLock skips returns null. */
+  static class Tasks {
+    @SchedulerLock(name = "#{#a0}")
+    public <T> T plain(String name, Callable<T> work) throws Exception {
+      return work.call();
+    }
+
+    @SchedulerLock(name = "#{#a0}", lockAtLeastFor = "6s")
+    public <T> T atLeast(String name, Callable<T> work) throws Exception {
+      return work.call();
+    }
+
+    @SchedulerLock(name = "#{#a0}", lockAtMostFor = "6s")
+    public <T> T atMost(String name, Callable<T> work) throws Exception {
+      return work.call();
+    }
+  }
+
+  /** What both providers must do. The times exceed the ttl, and the default exceeds its maximum. */
+  abstract static class ShedLock {
+    private final String name;
+    private final Instant began = Instant.now();
+
+    ShedLock(String provider) {
+      name = provider + UUID.randomUUID();
+    }
+
+    @Test
+    void rivalsAreSkippedOnlyWhileTheTaskRuns() throws Exception {
+      assertFalse(tasks.plain(name, this::rivalRuns));
+      assertTrue(rivalRuns());
+    }
+
+    @Test
+    void theLockOutlastsShortTasks() throws Exception {
+      assertTrue(tasks.atLeast(name, () -> true));
+      assertFreeAfter(6);
+    }
+
+    @Test
+    void longTasksLoseTheLockButDoNotFail() throws Exception {
+      assertTrue(tasks.atMost(name, () -> assertFreeAfter(6)));
+    }
+
+    @Test
+    void lostLocksCannotBeExtended() {
+      Callable<Boolean> task = () -> assertFreeAfter(6) && extend(9, 0);
+      // After a failed extension, ShedLock refuses its own unlock, which hides the first exception.
+      var error = assertThrows(IllegalStateException.class, () -> tasks.atMost(name, task));
+      assertTrue(error.getMessage().contains("is not valid"), error.getMessage());
+    }
+
+    @Test
+    void extensionsRaiseTheMaximum() throws Exception {
+      assertTrue(tasks.atMost(name, () -> extend(9, 0) && assertFreeAfter(9)));
+    }
+
+    @Test
+    void extensionsLowerTheMaximum() throws Exception {
+      assertTrue(tasks.plain(name, () -> extend(3, 0) && assertFreeAfter(3)));
+    }
+
+    @Test
+    void extensionsRaiseTheMinimum() throws Exception {
+      assertTrue(tasks.plain(name, () -> extend(3_600, 6)));
+      assertFreeAfter(6);
+    }
+
+    @Test
+    void extensionsRemoveTheMinimum() throws Exception {
+      assertTrue(tasks.atLeast(name, () -> extend(3_600, 0)));
+      assertTrue(rivalRuns());
+    }
+
+    private boolean extend(int atMostSeconds, int atLeastSeconds) {
+      LockExtender.extendActiveLock(
+          Duration.ofSeconds(atMostSeconds), Duration.ofSeconds(atLeastSeconds));
+      return true;
+    }
+
+    private boolean rivalRuns() throws Exception {
+      return Rig.spawn(() -> tasks.plain(name, () -> true)).get() != null;
+    }
+
+    private boolean assertFreeAfter(int seconds) throws Exception {
+      Rig.eventually(this::rivalRuns);
+      // ShedLock truncates its times to milliseconds.
+      Duration held = Duration.between(began, Instant.now()).plusMillis(2);
+      assertTrue(held.toSeconds() >= seconds, "it was free after " + held);
+      return true;
+    }
+  }
+
+  @Nested
+  final class OwnProvider extends ShedLock {
+    OwnProvider() {
+      super("own");
+    }
+  }
+
+  @Nested
+  final class RedisProvider extends ShedLock {
+    RedisProvider() {
+      super("redis");
+    }
+  }
+
+  @Test
+  void registryLocksAreRenewedAndBelongToTheirThread() throws Exception {
+    var registry = context.getBean(RedlockRegistry.class);
+    Lock lock = registry.obtain("a");
+    Thread.currentThread().interrupt();
+    lock.lock();
+    assertTrue(Thread.interrupted());
+
+    assertTrue(registry.obtain("a").tryLock());
+    lock.unlock();
+    assertFalse(Rig.spawn(() -> lock.tryLock(Rig.BEYOND_TTL.toSeconds(), SECONDS)).get());
+    Rig.spawn(() -> assertThrows(IllegalStateException.class, lock::unlock)).get();
+    lock.unlock();
+    Rig.assertFree(rival, "registry:a");
+  }
+
+  @Test
+  @SuppressWarnings("unchecked") // The interface is generic since Spring Integration 7.
+  void theLeaderInitiatorLeadsUntilItsLockIsLost() throws Exception {
+    var client = RedlockClient.create(Rig.PROXY);
+    var registry = new RedlockRegistry(client, "registry", Rig.SHORT_TTL);
+    var initiator = new LockRegistryLeaderInitiator(registry, new DefaultCandidate("me", "role"));
+    initiator.start();
+    Rig.eventually(() -> initiator.getContext().isLeader());
+    Rig.assertHeld(rival, "registry:role", Rig.BEYOND_TTL);
+
+    client.close();
+    Rig.eventually(() -> !initiator.getContext().isLeader());
+    initiator.destroy();
+  }
+
+  @Test
+  void theClientOutlivesTheSchedulers() throws Exception {
+    var closing = start();
+    var locks = closing.getBean(RedlockClient.class);
+    var scheduler = closing.getBean(ThreadPoolTaskScheduler.class);
+    Term term = locks.acquire(Rig.lasting("shutdown"));
+    Callable<Void> lastTask =
+        () -> {
+          Rig.eventually(scheduler.getScheduledExecutor()::isShutdown);
+          term.close();
+          Rig.assertFree(locks, "shutdown");
+          return null;
+        };
+
+    var outcome = scheduler.submit(lastTask);
+    closing.close();
+    outcome.get();
+    assertThrows(IllegalStateException.class, () -> Rig.assertFree(locks, "shutdown"));
+  }
+
+  private static ConfigurableApplicationContext start() {
+    return SpringApplication.run(Application.class, "--spring.main.banner-mode=off");
+  }
+}

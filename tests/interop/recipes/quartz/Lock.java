@@ -1,1 +1,0 @@
-../../../../examples/java/Lock.java
