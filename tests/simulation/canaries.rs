@@ -232,11 +232,7 @@ impl Canary {
             }
             (Self::NothingStored, "reclaim") => ("redis.call('set', key, token, 'px', ttl)", ""),
             (Self::RefillContinues | Self::RefillBegins, "refill_write" | "refill_claim") => {
-                return source.replacen(
-                    " then return false end",
-                    " and not redis.call('get', KEYS[1]):find(' grace$') then return false end",
-                    1,
-                );
+                (" ~= expected_marker", ":gsub(' grace$', ' forgot') ~= expected_marker")
             }
             (Self::CountersNotCopied, "refill_write") => {
                 ("if kind == 'raise' then", "if kind == 'raise' then key = key .. ':lost'")

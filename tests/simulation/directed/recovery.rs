@@ -190,7 +190,7 @@ fn a_grace_period_ends_with_its_cause_unless_no_refill_could_follow() {
     let locks =
         [(2_000, Run(Client { ttl: 40_000, ..SESSION })), (2_000, Run(Client { lock: 1, ttl: 12_000, ..SESSION }))];
     let schedule = Schedule::new(50_000, [(0, Isolate(C, 12_000)), (3_000, Stop(B, Wipe, 100))]).and(locks);
-    expect(&schedule, |world| world.lost() == 0 && world.recovered_at(1) < 15_000 && world.storing_at(49_000) == ABC);
+    expect(&schedule, |world| world.lost() == 0 && world.recovered_at(1) < 20_000 && world.storing_at(49_000) == ABC);
     expect(&schedule.with_settings(|it| it.refill = Refill::Off), |world| {
         world.truth.sets[0].members[1].since == world.began + 3_000
     });

@@ -35,6 +35,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// The settings in which proxies may differ. Most are named after their configuration keys.
 #[derive(Debug, Clone, Copy, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub(crate) struct Settings {
     /// 0 or 1. Two sets share the servers, each with its own `set_name` and `key_prefix`.
     pub(crate) set: usize,
