@@ -103,7 +103,7 @@ impl Fixture {
         let counters = Arc::new(Counters::default());
         let clock = Clock::runtime();
         let coordinator = Coordinator::new(
-            Arc::new(redlock_proxy::set::FixedSet),
+            Arc::new(redlock_proxy::primary::FixedSet),
             nodes,
             rules,
             clock,

@@ -4,6 +4,8 @@
 //! primaries need not be reachable. The proxy accepts clients once each link has made one connection attempt, and
 //! replies `NOQUORUM` until a quorum is available.
 
+pub(crate) mod shards;
+
 use std::future::pending;
 use std::io;
 use std::pin::pin;
@@ -677,5 +679,4 @@ async fn next(reloads: &mut Option<Reloads>) -> Reload {
 }
 
 #[cfg(test)]
-pub(crate) mod shards;
 mod tests;

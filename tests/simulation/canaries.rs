@@ -231,6 +231,12 @@ impl Canary {
                 return source.replace("redis.call('get', tombstone)", "nil").replace(" and not tombstone", "");
             }
             (Self::NothingStored, "reclaim") => ("redis.call('set', key, token, 'px', ttl)", ""),
+            // A grace period's marker expires, so this refill would take it for a stale lock.
+            (Self::RefillBegins, "refill_write") => {
+                return Self::RefillContinues
+                    .in_script(name, source)
+                    .replace("= edit(KEYS[i]", "= KEYS[i] == KEYS[1] and UNCHANGED or edit(KEYS[i]");
+            }
             (Self::RefillContinues | Self::RefillBegins, "refill_write" | "refill_claim") => {
                 (" ~= expected_marker", ":gsub(' grace$', ' forgot') ~= expected_marker")
             }

@@ -20,7 +20,7 @@ pub(crate) fn shows_shards(error: &str) -> bool {
 
 /// Returns a server that rules `adopt_pending` out. One that does not answer proves nothing.
 pub(super) async fn find_sharded_upstream(config: &Config) -> Option<Address> {
-    if config.adopt.pending_patterns().is_empty() {
+    if config.adopt.as_ref()?.pending_patterns().is_empty() {
         return None;
     }
 
