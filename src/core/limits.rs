@@ -28,10 +28,6 @@ pub const RENEWAL_FRACTION: u32 = 3;
 pub const RENEWAL_RETRY_FRACTION: u32 = 24;
 /// Just before its deadline, a renewal is retried after at most the ttl divided by this.
 pub const RENEWAL_LAST_RETRY_FRACTION: u32 = 240;
-/// The minimum ttl of `run`, whose renewals may have to wait for a CPU.
-pub const RUN_MIN_TTL: Duration = Duration::from_secs(1);
-/// How long before the validity ends `run` sends SIGKILL. A busy machine needs this long to terminate a program.
-pub const RUN_MARGIN: Duration = Duration::from_millis(200);
 /// Session locks whose renewals are due within this time of each other are renewed in one batch.
 pub const RENEWAL_SLACK: Duration = Duration::from_millis(5);
 /// Maximum number of times that a lock attempt retries with a higher fencing number, each time by a larger step.

@@ -1,8 +1,7 @@
-//! When to renew a lock and when to retry: the rules that a [`Lease`](super::Lease) and a [`Holding`](super::Holding)
-//! share.
+//! When the proxy renews a lock, and when it retries.
 //!
-//! Both have a *deadline* by which a renewal must be confirmed: the end of the validity, or the moment at which a job
-//! has to be terminated. Retries do not back off, because a long pause could miss the only chance before it.
+//! A renewal must be confirmed by a *deadline*. Retries do not back off, because a long pause could miss the only
+//! chance before it.
 
 use core::time::Duration;
 
@@ -28,7 +27,7 @@ pub fn hedge_delay(ttl: Duration, now: Moment, deadline: Moment) -> Duration {
 }
 
 /// Returns the upper bound of [`hedge_delay`].
-pub(super) fn longest_hedge(ttl: Duration) -> Duration {
+fn longest_hedge(ttl: Duration) -> Duration {
     2 * ttl / RENEWAL_RETRY_FRACTION
 }
 
@@ -38,7 +37,7 @@ pub fn is_late(ttl: Duration, left: Duration) -> bool {
 }
 
 /// Returns the bound on the delay of the last retries before the deadline.
-pub(super) fn shortest_retry(ttl: Duration) -> Duration {
+fn shortest_retry(ttl: Duration) -> Duration {
     ttl / RENEWAL_LAST_RETRY_FRACTION
 }
 
