@@ -147,7 +147,9 @@ impl Membership {
     /// Must precede each reading of the primary's clock.
     pub(super) fn note_gap(&mut self, node: NodeId, now: Moment) {
         if self.has_gap(node, now) {
-            self.peers[node.index()].clock.gap_ended = Some(now);
+            let clock = &mut self.peers[node.index()].clock;
+            clock.gap_ended = Some(now);
+            clock.watch.interrupt();
         }
     }
 

@@ -114,6 +114,11 @@ impl ClockWatch {
         *self = Self::new(self.drift);
     }
 
+    /// Notes a gap before the next reading. The clock is not known to have been steady in it.
+    pub(super) fn interrupt(&mut self) {
+        self.steady_since = u64::MAX;
+    }
+
     /// Returns the bounds on an excess of more than `CLOCK_STEP`, and then measures from zero again.
     pub(crate) fn observe(&mut self, reading: ClockReading) -> Option<Gain> {
         let offset = |moment: Moment| i128::from(reading.micros) - i128::from(moment.as_micros());

@@ -56,11 +56,10 @@ fn a_member_that_refuses_writes_bars_no_grace_period() {
 /// The small step hides in the drift that is allowed for so long an absence. The large one is set right in time.
 #[test]
 fn a_stored_step_binds_a_proxy_that_was_away() {
-    for absence in [Freeze(P1, 56_000), Isolate(P1, 56_000)] {
+    for absence in [(0, Freeze(P1, 56_000)), (0, Isolate(P1, 56_000)), (49_000, Freeze(P1, 7_000))] {
         for (step, correction) in [(500, 0), (40_000, -40_000)] {
             let steps = [(50_200, Step(ABC, step)), (55_000, Step(ABC, correction))];
-            let schedule =
-                Schedule::new(62_000, [(0, absence.clone()), (50_000, Run(Client { ttl: 10_000, ..HOLDER }))]);
+            let schedule = Schedule::new(62_000, [absence.clone(), (50_000, Run(Client { ttl: 10_000, ..HOLDER }))]);
             expect(&schedule.and(steps), |world| world.excused(Oracle::Exclusion) == 0);
         }
     }
