@@ -44,10 +44,10 @@ fn a_reclaimed_record_is_stored_and_its_loss_restarts_the_quarantine() {
 }
 
 /// A refill of B has read the previous holder's record by `at`. Its write arrives after the next holder's last reclaim.
-fn overwritten(at: Ms) -> Schedule {
+fn overwritten(at: Ms, hold_up: Event) -> Schedule {
     schedule([
         (0, Run(Client { hold: (at, at), ..ONCE })),
-        (100, Before("refill_write", B, 17_000, vec![])),
+        (100, hold_up),
         (200, Stop(B, Wipe, 100)),
         (at + 100, Run(Client { proxy: 1, ..SESSION })),
         (at + 200, Isolate(C, EVER)),
@@ -57,8 +57,11 @@ fn overwritten(at: Ms) -> Schedule {
 
 #[test]
 fn no_refill_writes_in_a_grace_period() {
-    Canary::RefillContinues.breaks(Exclusion, &overwritten(1_200));
+    let hold_up = Before("refill_write", B, 17_000, vec![]);
+    Canary::RefillContinues.breaks(Exclusion, &overwritten(1_200, hold_up.clone()));
 
+    // This refill's first write is a sweep.
+    let hold_up = Before("refill_write", B, 0, vec![hold_up]);
     let grace = [(0, Run(Client { lock: 1, proxy: 1, ..SESSION })), (100, Isolate(C, 10_000))];
-    Canary::RefillBegins.breaks(Exclusion, &overwritten(11_200).and(grace));
+    Canary::RefillBegins.breaks(Exclusion, &overwritten(11_200, hold_up).and(grace));
 }

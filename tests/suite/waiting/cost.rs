@@ -26,8 +26,8 @@ async fn command_counts(fleet: &Fleet) -> CommandCounts {
         sum.pttl += pttl;
         sum.delete += delifeq + delex + evalsha;
         sum.publish += publish;
-        // Exclude the two GETs at the end of each batch, which follow a TIME, and that of each probe.
-        sum.get += get.saturating_sub(2 * time + probes);
+        // Exclude the two GETs at the end of each batch, which follow a TIME, and the two of each probe.
+        sum.get += get.saturating_sub(2 * time + 2 * probes);
     }
     sum
 }
