@@ -140,11 +140,6 @@ impl RepairTally {
         self.voters([RepairVote::Vacant, RepairVote::VacantAfterLoss])
     }
 
-    /// The primaries that a rescue may fill. A blocker or a quarantine may stand for a newer state than a minority's.
-    pub fn empty(&self) -> NodeSet {
-        self.vacant().intersection(self.lacking())
-    }
-
     /// Whether no quorum has the lock, and one of the members on which it was `seen` lacks it.
     pub fn has_vanished_from(&self, seen: NodeSet) -> bool {
         self.held_for().is_none() && !self.lacking().intersection(seen).is_empty()

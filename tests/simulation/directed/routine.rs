@@ -121,3 +121,11 @@ fn a_frozen_proxy_gives_no_used_place_back() {
         world.granted_at(5).is_some() && world.granted_at(5) < world.granted_at(6)
     });
 }
+
+#[test]
+fn a_rescue_begins_its_wait_behind_a_rivals_attempt() {
+    let holder = Client { ttl: 12_000, renewal: Renewal::Plain, ..HOLDER };
+    let attempt = Call(C, "SET lock#0 0123456789012345678901234567890123456789 PX 3000");
+    let schedule = routine(8_000, [(0, Run(holder)), (3_000, attempt), (3_000, Isolate(B, EVER))]);
+    expect(&schedule, |world| world.counted("rescue") == 1 && world.storing_at(6_100) == ABC);
+}

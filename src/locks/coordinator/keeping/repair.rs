@@ -320,7 +320,8 @@ impl Repair {
         let found = read.with(RepairTally::clone);
         let is_held = found.held_for().is_some();
         let may_be_held = is_held || self.is_rescue() && found.may_be_held_for().is_some();
-        let fillable = |found: RepairTally| if is_held { found.vacant() } else { found.empty() };
+        // A blocker or a quarantine may stand for a newer state than a minority's.
+        let fillable = |found: RepairTally| if is_held { found.vacant() } else { found.lacking() };
         let nodes = fillable(found).without(written);
         if !may_be_held || nodes.is_empty() || !self.is_wanted() {
             return None;

@@ -33,7 +33,9 @@ local function repair(keys, arguments)
   if step == 'claim' then
     -- A holder waits for a rescue, and the other repair's proxy may have died.
     local displaces = is_rescue(id) and not is_rescue(found_guard) and found_guard ~= TOMBSTONE
-    if not is_vacant or (found_guard ~= '' and not displaces) then return votes.RELATED end
+    -- While a member is silent, rivals' attempts stay for long. A rescue waits for releases meanwhile.
+    local is_claimable = is_vacant or is_rescue(id) and state == votes.OCCUPIED
+    if not is_claimable or (found_guard ~= '' and not displaces) then return votes.RELATED end
     redis.call('set', guard, claim, 'px', millis)
     if owners_guard ~= guard then redis.call('set', owners_guard, claim, 'px', millis) end
     return state
