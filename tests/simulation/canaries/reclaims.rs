@@ -44,10 +44,10 @@ fn a_reclaimed_record_is_stored_and_its_loss_restarts_the_quarantine() {
 }
 
 /// A refill of B has read the previous holder's record by `at`. Its write arrives after the next holder's last reclaim.
-fn overwritten(at: Ms, hold_up: Event) -> Schedule {
+fn overwritten(at: Ms) -> Schedule {
     schedule([
         (0, Run(Client { hold: (at, at), ..ONCE })),
-        (100, hold_up),
+        (100, Before("refill_write", B, 17_000, vec![])),
         (200, Stop(B, Wipe, 100)),
         (at + 100, Run(Client { proxy: 1, ..SESSION })),
         (at + 200, Isolate(C, EVER)),
@@ -57,11 +57,10 @@ fn overwritten(at: Ms, hold_up: Event) -> Schedule {
 
 #[test]
 fn no_refill_writes_in_a_grace_period() {
-    let hold_up = Before("refill_write", B, 17_000, vec![]);
-    Canary::RefillContinues.breaks(Exclusion, &overwritten(1_200, hold_up.clone()));
+    Canary::RefillContinues.breaks(Exclusion, &overwritten(1_200));
 
     // This refill's first write is a sweep.
-    let hold_up = Before("refill_write", B, 0, vec![hold_up]);
+    let sweep = [(50, Before("refill_write", B, 0, vec![]))];
     let grace = [(0, Run(Client { lock: 1, proxy: 1, ..SESSION })), (100, Isolate(C, 10_000))];
-    Canary::RefillBegins.breaks(Exclusion, &overwritten(11_200, hold_up).and(grace));
+    Canary::RefillBegins.breaks(Exclusion, &overwritten(11_200).and(sweep).and(grace));
 }
