@@ -83,7 +83,7 @@ impl Contender {
     fn job(options: &[&str], key: &str) -> Self {
         let mut command = Command::new(PROXY);
         command.arg("run").args(options).args([key, "--", "sh", "-c", "echo held; cat"]).kill_on_drop(true);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         Self::Job(command.spawn().expect("it starts"))
     }
 
@@ -106,7 +106,10 @@ impl Contender {
                 let mut lines = BufReader::new(job.stdout.as_mut().expect("a pipe")).lines();
                 let line = timeout(TIMEOUT, lines.next_line()).await.expect("the job is answered").expect("text");
                 if line.is_none() {
-                    assert_eq!(job.wait().await.expect("it exits").code(), Some(75));
+                    let mut log = Vec::new();
+                    tokio::io::copy(job.stderr.as_mut().expect("a pipe"), &mut log).await.expect("it is readable");
+                    support::assert_no_panic(&log);
+                    assert_eq!(job.wait().await.expect("it exits").code(), Some(75), "{}", log.escape_ascii());
                 }
                 line.is_some()
             }
@@ -120,7 +123,11 @@ impl Contender {
                 let reply = client.call(&unlock).await;
                 assert!(reply.is_error_with("NOQUORUM") || reply.integer() > 0, "{reply:?}");
             }
-            Self::Job(mut job) => assert_eq!(job.wait().await.expect("it exits").code(), Some(0)),
+            Self::Job(job) => {
+                let output = job.wait_with_output().await.expect("it exits");
+                support::assert_no_panic(&output.stderr);
+                assert!(output.status.success(), "{output:?}");
+            }
         }
     }
 }

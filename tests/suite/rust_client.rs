@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use redlock_proxy_client::rustls::pki_types::CertificateDer;
 use redlock_proxy_client::rustls::pki_types::pem::PemObject as _;
 use redlock_proxy_client::rustls::{ClientConfig, RootCertStore};
 use redlock_proxy_client::{Client, Error, Lock, Term};
-use support::{Authority, Direction, Fault, Kind, Proxy, Relay, TIMEOUT, Value, eventually, free_port, unique_key};
+use support::{
+    Authority, Direction, Fault, Fleet, Kind, Proxy, Relay, TIMEOUT, Value, eventually, free_port, unique_key,
+};
 use tokio::time::timeout;
 
 use crate::common::{HEAVY, Rig, SharedRig, patient, start};
@@ -47,6 +49,26 @@ async fn a_lock_on_two_keys_outlives_its_ttl_and_is_not_reentrant() -> Result<()
     assert_eq!(locks.acquire(lasting(&keys[1]).wait(Duration::from_secs(6))).await.err(), Some(Error::NotAcquired));
     assert!(!term.validity().is_zero() && term.fence().is_none(), "{term:?}");
     term.release().await
+}
+
+#[tokio::test]
+async fn a_term_does_not_depend_on_the_applications_connections() -> Result<(), Error> {
+    let fleet = Fleet::start(Kind::any(), 2).await;
+    let addresses = fleet.addresses();
+    let proxy = start(patient(&addresses[..1]).set("upstream", &addresses[1])).await;
+    let locks = client([proxy.address()]);
+    let term = locks.acquire(Lock::new("job").ttl(Duration::from_secs(5))).await?;
+
+    let application = redis::Client::open(format!("redis://{}", proxy.address())).expect("it is valid");
+    let mut transaction = application.get_multiplexed_async_connection().await.expect("it connects");
+    redis::cmd("MULTI").exec_async(&mut transaction).await.expect("it begins");
+    // These consumers block for longer than the ttl.
+    let popped = join_all((0..8).map(|_| proxy.command(&["BLPOP", "queue", "6"]))).await;
+    assert!(popped.iter().all(Value::is_null), "{popped:?}");
+
+    term.release().await?;
+    becomes(&proxy, "job", "free").await;
+    Ok(())
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use redlock_locks::primary::{Marker, MarkerState};
 use redlock_locks::protocol::Answer;
 
 use super::Canary;
-use crate::hosts::{ABC, FIRST_PROXY, Host};
+use crate::hosts::{ABC, FIRST_PROXY, Host, SERVERS};
 use crate::oracles::Standing;
 use crate::server::resp::{Command, bulk, count, digits, number, ok};
 use crate::world::World;
@@ -98,6 +98,7 @@ impl Canary {
 
     fn on_grace(self, world: &mut World, id: usize, command: &Command<'_>) -> Option<Answer> {
         let connection = &world.network.connections[id];
+        SERVERS.has(connection.server).then_some(())?;
         let marker = world
             .marker(connection.server, 0)
             .filter(|it| it.state == MarkerState::Forgot && world.now > world.began)?

@@ -5,7 +5,7 @@ use super::records::Record;
 use super::{Key, Lock, Oracle, Request};
 use crate::clients::Kind;
 use crate::schedule::Ms;
-use crate::world::World;
+use crate::world::{Process, World};
 
 /// A free lock is found by the next poll, and a dead proxy is passed over about as soon. Either may follow a linger.
 const NOTICING: Ms = 1_600;
@@ -19,6 +19,7 @@ impl World {
     pub(super) fn watch_waiter(&mut self, id: usize, can_grant: bool) {
         let request = &self.ledger.requests[id];
         let set = self.processes[request.process].settings.set;
+        let can_grant = can_grant && !self.has_stale_round_trip(&self.processes[request.process]);
         let allowed = NOTICING + ROUND_TRIPS * request.round_trip + self.held_back(set);
         if can_grant && self.now <= request.asked.max(request.blocked_at) + allowed {
             return;
@@ -33,6 +34,15 @@ impl World {
         } else if can_grant {
             self.verdict.count("waits with a reason");
         }
+    }
+
+    /// A proxy takes *R* from its latest probes, so its queues stay slow for a while after a majority has become fast again.
+    fn has_stale_round_trip(&self, Process { sight, settings, .. }: &Process) -> bool {
+        let set = &self.truth.sets[settings.set];
+        let was_slow = |it: usize| {
+            sight.away_at[it] < sight.slow_at[it] && self.now < sight.slow_at[it] + 5 * settings.probe_interval
+        };
+        set.listed.filter(was_slow).count() >= set.majority()
     }
 
     /// Returns until when records that outlived their attempt were in the request's way.

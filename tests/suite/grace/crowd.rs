@@ -111,6 +111,7 @@ async fn survives(name: &str, options: ProxyOptions, fault: impl Future) {
     }
     for job in jobs {
         let output = job.wait_with_output().await.expect("it ends with its input");
+        support::assert_no_panic(&output.stderr);
         assert!(output.status.success(), "{name}: {output:?}");
     }
     holder.call(&["RUNLOCK", &key(0), &grants[0].items()[0].text()]).await;
