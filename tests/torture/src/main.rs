@@ -86,6 +86,9 @@ struct Arguments {
     /// With --only sentinel: the number of failovers, which replaces --minutes
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     failovers: u64,
+    /// The percentage of the raw commands' locks that each routine round uses, if all would saturate the machine
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(10..=100))]
+    load: u64,
     /// With --only crowd: the number of session locks
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
     locks: u32,
@@ -180,8 +183,11 @@ fn main() -> ExitCode {
     let only = only + &topology.map(|topology| format!(" TOPOLOGY={}", topology.get_name())).unwrap_or_default();
     let minutes = arguments.minutes;
     let settings: Vec<String> = arguments.settings.iter().map(|(key, value)| format!(" SET={key}={value}")).collect();
-    let size =
-        if matches!(arguments.only, Some(Only::Crowd)) { format!(" LOCKS={}", arguments.locks) } else { String::new() };
+    let size = match arguments.only {
+        Some(Only::Crowd) => format!(" LOCKS={}", arguments.locks),
+        _ if arguments.load < 100 => format!(" LOAD={}", arguments.load),
+        _ => String::new(),
+    };
     let repeat = format!("make torture MINUTES={minutes} SEED={seed} SERVER={name}{only}{size}{}", settings.concat());
     println!("{repeat}");
     let setting = Setting {
@@ -197,7 +203,16 @@ fn main() -> ExitCode {
 
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build();
     let former_proxy = arguments.former_proxy;
-    let run_options = RunOptions { minutes, seed, kind, proxy, former_proxy, fault_mix, settings: arguments.settings };
+    let run_options = RunOptions {
+        minutes,
+        seed,
+        kind,
+        proxy,
+        former_proxy,
+        fault_mix,
+        load: arguments.load,
+        settings: arguments.settings,
+    };
     let run = run_and_report(arguments.only, arguments.topology, arguments.locks, &run_options, &mut report);
     let (text, has_passed) = runtime.expect("a runtime can be made").block_on(run);
     println!("\n{text}");

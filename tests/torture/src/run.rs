@@ -40,6 +40,8 @@ pub(crate) struct RunOptions {
     pub(crate) former_proxy: Option<PathBuf>,
     /// Which faults to inject.
     pub(crate) fault_mix: FaultMix,
+    /// The percentage of the raw commands' locks that each routine round uses.
+    pub(crate) load: u64,
     /// Proxy settings that override the usual ones.
     pub(crate) settings: Vec<(String, String)>,
 }

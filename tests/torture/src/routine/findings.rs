@@ -63,7 +63,7 @@ impl Findings {
             return;
         }
 
-        println!("  the round has violations");
+        println!("  the round has violations:\n{details}");
         let _ = writeln!(self.details, "\n## Violations in {round}\n\n```\n{}{details}```", timeline(entries));
     }
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::commands::{Commands, Kind};
 use super::deployment::{Deployment, PROXIES};
 use super::journal::{Entries, Period, length, overlap};
-use super::plan::{LONG_TTL, SHORT_TTL};
+use super::plan::{Event, LONG_TTL, Operator, SHORT_TTL};
 use super::programs::{LIBRARIES, Language, Library, Package, Run};
 use super::worker::{Client, Role, Worker};
 use crate::sites::ping;
@@ -86,9 +86,17 @@ struct Crew<'a> {
 
 impl Crew<'_> {
     fn add_commands(&mut self) {
+        let Deployment { round, run, .. } = self.deployment;
+        // Spreads a partial load evenly over the locks, from another start in each round.
+        let mut position = round.seed % 100;
+        let mut is_chosen = || {
+            position = (position + run.load) % 100;
+            position < run.load
+        };
+
         for kind in Kind::ALL {
             // A take-over that a failing proxy delays may take the lock from its own retry, as documented.
-            if kind == Kind::Owner && self.deployment.round.ttl != LONG_TTL {
+            if kind == Kind::Owner && round.ttl != LONG_TTL {
                 continue;
             }
             let prefix = match kind {
@@ -100,6 +108,10 @@ impl Crew<'_> {
             let keepers = usize::from(kind != Kind::Moving);
 
             for (role, count) in [(Role::Racer, RIVALS), (Role::Waiter, RIVALS), (Role::Keeper, keepers)] {
+                let is_needed = kind == Kind::Moving && round.events.contains(&Event::Operator(Operator::Adopts));
+                if !is_chosen() && !is_needed {
+                    continue;
+                }
                 for _ in 0..count {
                     let home = self.next_home();
                     let client = Client::Commands(Commands::new(self.deployment, kind, home));
