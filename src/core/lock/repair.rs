@@ -75,6 +75,8 @@ fn millis(duration: Duration) -> i64 {
 pub enum RepairVote {
     /// The record, which lives this much longer.
     Present(Duration),
+    /// Likewise, on a member in its grace period. The record may be reclaimed, or from an old snapshot.
+    PresentInGrace(Duration),
     /// Nothing that is in the record's way.
     Vacant,
     /// Likewise, but that proves nothing about the lock: the primary is quarantined, or has a blocker.
@@ -84,6 +86,16 @@ pub enum RepairVote {
     /// A record on which the holder may depend, such as another token of its owner. Or another repair's guard.
     Related,
     Unknown,
+}
+
+impl RepairVote {
+    /// Returns how much longer the record lives, if the member has it.
+    pub fn left(self) -> Option<Duration> {
+        match self {
+            Self::Present(left) | Self::PresentInGrace(left) => Some(left),
+            _ => None,
+        }
+    }
 }
 
 /// The votes on one [`RepairStep`].
@@ -104,9 +116,14 @@ impl RepairTally {
 
     /// Returns how long a quorum keeps the record, or `None` if no quorum is known to have it.
     pub fn held_for(&self) -> Option<Duration> {
-        let mut times = self.votes.map(|vote| if let RepairVote::Present(left) = vote { Some(left) } else { None });
+        let mut times = self.votes.map(RepairVote::left);
         times.sort_unstable();
         times[PRIMARIES - self.quorum.needed()]
+    }
+
+    /// Whether the record may replace a blocker. Only a quorum of sound members shows that no other holder relies on that.
+    pub fn outranks_blockers(&self) -> bool {
+        self.votes.iter().filter(|vote| matches!(vote, RepairVote::Present(_))).count() >= self.quorum.needed()
     }
 
     /// Returns how long some member keeps the record, if a quorum has answered and the lock may be held.
@@ -156,7 +173,7 @@ impl RepairTally {
     }
 
     fn left_on(&self, node: NodeId) -> Option<Duration> {
-        if let RepairVote::Present(left) = self.votes[node.index()] { Some(left) } else { None }
+        self.votes[node.index()].left()
     }
 
     fn voters(&self, votes: [RepairVote; 2]) -> NodeSet {

@@ -1,5 +1,6 @@
 //! The end of a failure does no harm, and a lesser failure does no more than a greater one.
 
+use redlock_locks::lock::KEY_BLOCKER;
 use redlock_locks::settings::Refill;
 
 use super::{HOLDER, ONCE, SESSION, expect, rival};
@@ -33,6 +34,15 @@ fn a_reclaimed_lock_outlasts_a_restarted_quarantine_without_a_repair() {
     let occupy = Call(C, "SET lock#0 0123456789012345678901234567890123456789 PX 100000");
     let events = [(0, Run(LEADER)), (100, Isolate(C, 30_000)), (200, occupy), (3_000, Stop(A | B, Wipe, 100))];
     expect(&Schedule::new(100_000, events), |world| world.lost() == 0);
+}
+
+/// B's record could be from an old snapshot, and C's blocker all that protects another holder there.
+#[test]
+fn a_record_in_a_grace_period_outranks_no_blocker() {
+    let block = Call(C, format!("SET lock#0 {KEY_BLOCKER} PX 100000").leak());
+    let events = [(0, Run(LEADER)), (100, Isolate(C, 30_000)), (200, block), (3_000, Stop(B, Wipe, 100))];
+    let schedule = Schedule::new(45_000, events).with_settings(|it| it.refill = Refill::Off);
+    expect(&schedule, |world| world.lost() == 0 && world.counted("repair") == 0);
 }
 
 #[test]

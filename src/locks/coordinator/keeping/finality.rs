@@ -56,7 +56,7 @@ impl Coordinator {
     /// Deletes a lock, and waits until a quorum lacks it and has a tombstone.
     async fn delete_and_bar(&self, resource: &Resource, token: &Token) -> Result<(), NoQuorum> {
         let bar = RepairStep::bar(self.rules.bounds());
-        let is_deleted = |_, vote| !matches!(vote, RepairVote::Present(_));
+        let is_deleted = |_, vote: RepairVote| vote.left().is_none();
         let mut backoff = MembershipBackoff::default();
 
         loop {
@@ -91,7 +91,7 @@ impl Coordinator {
         let rounds = attempt.keys().filter(|key| key.round.took_over()).map(|key| {
             let granted = key.round.granted();
             let timeout = self.attempt_timeout(key.round.window.ttl);
-            let was_granted = move |node, vote| granted.contains(node) || matches!(vote, RepairVote::Present(_));
+            let was_granted = move |node, vote: RepairVote| granted.contains(node) || vote.left().is_some();
             self.submit_step((&key.resource, &attempt.token), RepairStep::Revoke, timeout, was_granted)
         });
         for round in rounds.collect::<Vec<_>>() {

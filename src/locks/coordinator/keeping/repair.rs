@@ -234,6 +234,7 @@ struct Original {
     until: Moment,
     /// The members on which it was seen.
     sources: NodeSet,
+    outranks_blockers: bool,
     sighting: Sighting,
 }
 
@@ -321,14 +322,15 @@ impl Repair {
         let is_held = found.held_for().is_some();
         let may_be_held = is_held || self.is_rescue() && found.may_be_held_for().is_some();
         // A blocker or a quarantine may stand for a newer state than a minority's.
-        let fillable = |found: RepairTally| if is_held { found.vacant() } else { found.lacking() };
-        let nodes = fillable(found).without(written);
+        let fillable = |found: &RepairTally| if is_held { found.vacant() } else { found.lacking() };
+        let nodes = fillable(&found).without(written);
         if !may_be_held || nodes.is_empty() || !self.is_wanted() {
             return None;
         }
 
         let id = self.new_id();
-        let mut claimed = fillable(self.lock.ask(nodes, RepairStep::claim(self.bounds()), id).await);
+        let claims = self.lock.ask(nodes, RepairStep::claim(self.bounds()), id).await;
+        let mut claimed = fillable(&claims);
         let claimed_at = coordinator.clock.now();
         let original = match (claimed.is_empty(), is_held) {
             (true, _) => None,
@@ -336,7 +338,10 @@ impl Repair {
             (false, false) => self.verify_minority().await.filter(|_| !read.with(RepairTally::is_gone)),
         };
 
-        if original.is_some() {
+        if let Some(original) = &original {
+            if !original.outranks_blockers {
+                claimed = claimed.intersection(claims.lacking());
+            }
             claimed = self.still_unwritten(claimed, claimed_at).await;
         }
 
@@ -426,6 +431,7 @@ impl Repair {
             record,
             until: asked.after(left),
             sources: read.with(|found| found.keeping(left)),
+            outranks_blockers: read.with(RepairTally::outranks_blockers),
             sighting: Sighting::new(read.quorum, asked, left, self.bounds().drift),
         }
     }

@@ -123,7 +123,7 @@ impl Exchange for Repair {
         if is_script_missing(&reply) && !matches!(self.step, RepairStep::Write { .. }) {
             return Completion::SendSource;
         }
-        let vote = match reply {
+        let mut vote = match reply {
             Answer::Integer(millis @ 0..) => Ok(RepairVote::Present(Duration::from_millis(millis.unsigned_abs()))),
             Answer::Integer(-1) => Ok(RepairVote::Vacant),
             Answer::Integer(-2) => Ok(RepairVote::VacantAfterLoss),
@@ -134,8 +134,11 @@ impl Exchange for Repair {
         };
 
         // A reclaimed lock may be on no quorum of sound members. Adopted locks are never reclaimed.
-        if matches!(vote, Ok(RepairVote::Present(_))) && Token::value_in(self.token.as_bytes()).is_none() {
-            replies.discard_reason.take_if(|reason| matches!(reason, NoVoteReason::InGrace(..)));
+        if let Ok(RepairVote::Present(left)) = vote
+            && Token::value_in(self.token.as_bytes()).is_none()
+            && replies.discard_reason.take_if(|reason| matches!(reason, NoVoteReason::InGrace(..))).is_some()
+        {
+            vote = Ok(RepairVote::PresentInGrace(left));
         }
         replies.cast(&mut self.ticket, vote);
         Completion::Done
