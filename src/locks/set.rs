@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::{Either, pending};
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::task::JoinSet;
@@ -149,8 +150,7 @@ impl Primaries {
         for index in 0..config.max_links() {
             // Every round goes to all primaries, so their links share a task that is woken once for all of them.
             let drive = |of_primary: &Vec<Arc<Link>>| Driver::new(Arc::clone(&of_primary[index])).run(index);
-            let mut drivers: FuturesUnordered<_> = links.iter().map(drive).collect();
-            primaries.tasks.spawn(clock.host(async move { while drivers.next().await.is_some() {} }));
+            primaries.tasks.spawn(clock.host(run_together(links.iter().map(drive).collect())));
         }
         for primary in &primaries.all {
             primaries.tasks.spawn(clock.host(Arc::clone(primary).keep_refilled()));
@@ -550,4 +550,14 @@ impl LockNode for Primary {
         let first = clocks.next()?;
         Some(std::iter::once(first).chain(clocks).find(|clock| clock.votes).unwrap_or(first))
     }
+}
+
+/// Runs the futures in one task, and polls only those that were woken.
+async fn run_together(futures: Vec<impl Future<Output = ()>>) {
+    let count = futures.len();
+    let set: FuturesUnordered<_> = futures.into_iter().map(Either::Left).collect();
+    // The set yields whenever it has polled all its futures, which makes tokio wake an idle worker. Links are usually
+    // ready together, so it gets one more future, which never is.
+    set.push(Either::Right(pending()));
+    set.take(count).collect().await
 }
