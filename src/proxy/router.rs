@@ -119,7 +119,7 @@ fn checked(
     let mut words = request.arguments;
     let entry = table::find(&words)?;
     if !entry.takes(words.len()) {
-        return Err(CommandError::Arity(entry.name));
+        return Err(entry.explain(CommandError::Arity(entry.name)));
     }
     if mode == SessionMode::Unauthenticated && !entry.needs_no_authentication() {
         return Err(CommandError::NoAuthentication);
@@ -127,7 +127,8 @@ fn checked(
     let name_words = entry.name_words().min(words.len());
     match entry.action {
         Action::Lock(verb) => {
-            let command = lock_command(verb, words.get(name_words..).unwrap_or_default(), limits)?;
+            let arguments = words.get(name_words..).unwrap_or_default();
+            let command = lock_command(verb, arguments, limits).map_err(|error| entry.explain(error))?;
             if version == Version::Resp2 && command.binding().is_some_and(|binding| binding.notify) {
                 return Err(CommandError::NotifyWithoutPushes);
             }

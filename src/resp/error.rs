@@ -1,6 +1,7 @@
 //! The errors for commands that are rejected before they have any effect.
 //!
-//! Where Redis has a message for the same error, ours matches it byte for byte, because clients compare them.
+//! Where Redis has a message for the same error, ours matches it byte for byte, because clients compare them. Lock
+//! commands append their usage.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -63,6 +64,9 @@ pub enum CommandError {
     /// An argument is not an integer in Redis' syntax, or is too large for 64 bits.
     #[error("ERR value is not an integer or out of range")]
     Integer,
+    /// An error in Redis' words, which do not say what would be right, and the lock command's syntax.
+    #[error("{0}; usage: {1}")]
+    Usage(Box<Self>, String),
     /// The ttl is so short that nothing remains after the clock drift allowance, or too short for a `SESSION` lock.
     #[error("ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds")]
     TtlRange {
@@ -285,6 +289,23 @@ impl CommandError {
     /// The error for an unknown subcommand of a container command.
     pub fn unknown_subcommand(container: &'static str, name: &[u8]) -> Self {
         Self::UnknownSubcommand { name: printable(name, SHOWN_BYTES), container }
+    }
+
+    /// Appends a command's syntax, unless the message already says what would be right.
+    #[must_use]
+    pub fn with_usage(self, usage: impl FnOnce() -> String) -> Self {
+        match self {
+            Self::Arity(_) | Self::Syntax | Self::Integer | Self::Timeout => Self::Usage(Box::new(self), usage()),
+            other => other,
+        }
+    }
+
+    /// Whether the number of arguments is wrong.
+    pub fn is_arity(&self) -> bool {
+        match self {
+            Self::Usage(error, _) => error.is_arity(),
+            other => matches!(other, Self::Arity(_)),
+        }
     }
 
     /// Returns the category under which the proxy's error statistics count this error.

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, shared};
 use tempfile::TempDir;
 
-use crate::common::{PROXY, granted, patient, start};
+use crate::common::{PROXY, granted, patient, start, with_usage};
 
 const PASSWORD: &str = "open sesame";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
@@ -64,7 +64,7 @@ async fn unknown_command_error_comes_before_noauth() {
     let mut client = unauthenticated(&proxy).await;
     for (line, error) in [
         ("NOPE", "ERR unknown command 'NOPE', with args beginning with: "),
-        ("RLOCK k", "ERR wrong number of arguments for 'rlock' command"),
+        ("RLOCK k", &with_usage("RLOCK", "ERR wrong number of arguments for 'rlock' command")),
         ("RLOCK k x", NO_AUTH),
         ("RUNLOCK redlock-proxy:x t", NO_AUTH),
     ] {

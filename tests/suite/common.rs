@@ -28,7 +28,9 @@ mod sessions;
 pub(crate) use bystander::Bystander;
 pub(crate) use descriptors::{need_descriptors, with_descriptors};
 pub(crate) use http::{Page, admin_address, get, get_until, request};
-pub(crate) use locks::{LONGEST_TTL, Lock, RAISE_MAX_TTL, drift, granted, reasons, take, take_with_retries};
+pub(crate) use locks::{
+    LONGEST_TTL, Lock, RAISE_MAX_TTL, drift, granted, reasons, take, take_with_retries, with_usage,
+};
 pub(crate) use proxies::{
     HEAVY, PATIENT_MS, PATIENT_TIMEOUTS, PROMPT, PROXY, draining, ended, former, patient, primary_field, resp3,
     settled, start, timed, voters,

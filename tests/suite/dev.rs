@@ -42,10 +42,14 @@ impl Dev {
 
     /// Starts `redlock-proxy dev` with `temporary` as its temporary directory, which several instances can share.
     async fn start_in(temporary: &Path) -> Self {
+        Self::start_with(temporary, &[]).await
+    }
+
+    async fn start_with(temporary: &Path, flags: &[&str]) -> Self {
         // `exec-primary` makes `dev`, and so its servers, die with this test process.
         let mut command = Command::new(PROXY);
         command.args(["exec-primary", "--parent", &std::process::id().to_string(), "--"]);
-        command.args([PROXY, "dev", "--listen", "127.0.0.1:0"]);
+        command.args([PROXY, "dev", "--listen", "127.0.0.1:0"]).args(flags);
         command.env("TMPDIR", temporary);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn().expect("the proxy's own binary runs");
@@ -115,6 +119,26 @@ async fn the_command_that_dev_prints_takes_a_lock() {
     let [token, validity] = &granted[..] else { panic!("a token and a validity, not {granted:?}") };
     assert!(validity.parse::<u64>().is_ok_and(|validity| (1..=30_000).contains(&validity)), "{validity}");
     assert_eq!(lines_of(&dev, &["RUNLOCK", "job", token]).await, ["1"]);
+}
+
+#[tokio::test]
+async fn dev_accepts_the_setting_that_an_error_advises() {
+    let temporary = tempfile::tempdir().expect("a temporary folder");
+    // `dev` has a default of its own for the second one.
+    let dev = Dev::start_with(temporary.path(), &["--set", "max_ttl_ms=300000", "--set", "log.level=error"]).await;
+    let granted = lines_of(&dev, &["RLOCK", "job", "300000"]).await;
+    assert!(granted[1].parse::<u64>().is_ok_and(|validity| validity > 60_000), "{granted:?}");
+}
+
+#[tokio::test]
+async fn run_names_a_plain_server_and_the_way_to_the_proxy() {
+    let dev = Dev::start().await;
+    let server = &dev.primaries[0];
+    for line in ["run job -- true", "run job --wait 5s -- true", "lock job", "unlock job token"] {
+        let output = Command::new(PROXY).args(line.split(' ')).env("REDLOCK_PROXY_URL", server).output().await;
+        let error = String::from_utf8(output.expect("the proxy's own binary runs").stderr).expect("it is text");
+        assert!(error.contains(server) && error.contains("--via"), "{line}: {error}");
+    }
 }
 
 #[tokio::test]

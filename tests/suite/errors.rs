@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use support::scripted::Recorded;
 use support::{ByteClient, Kind, ScriptedNode, Value};
 
-use crate::common::{RAISE_MAX_TTL, Rig, patient, start};
+use crate::common::{RAISE_MAX_TTL, Rig, patient, start, with_usage};
 
 /// A request and its expected error, without the leading `-` and the CRLF.
 type Row = (Vec<String>, String);
@@ -51,6 +51,7 @@ fn names() -> Vec<Row> {
     let (long_key, long_owner, long_token) = ("k".repeat(4097), "o".repeat(201), "t".repeat(257));
     let mut rows = vec![
         row("RLOCK k 1000 NOPE", SYNTAX),
+        row("RLOCK k 1000 WAIT 5s", "ERR timeout is not an integer or out of range"),
         row("RLOCK k 1000 OWNER", SYNTAX),
         row("RLOCK k 1000 OWNER a OWNER b", SYNTAX),
         row("RLOCK k 1000 OWNER a owner", SYNTAX),
@@ -118,6 +119,7 @@ async fn every_invalid_command_has_its_error_text() {
         let mut client = proxy.connect().await;
         client.call(&["HELLO", hello]).await;
         for (command, error) in &rows {
+            let error = &with_usage(&command[0], error);
             client.send(command).await;
             let found = client.read_reply().await;
             assert_eq!(found, Value::error(error), "{command:?}");

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::common::{Random, granted, patient, start};
+use crate::common::{Random, granted, patient, start, with_usage};
 
 /// How much the proxy's memory may grow under hostile input. It is far less than the sizes that the test clients
 /// announce or send.
@@ -149,7 +149,10 @@ fn script() -> (Vec<u8>, Vec<Value>) {
         (b"PING inline\r\n".to_vec(), Value::bulk("inline")),
         (b"\r\n*0\r\n".to_vec(), Value::Null),
         (encode_command(&["RUNLOCK", &key, "nobody's"]), Value::Integer(0)),
-        (encode_command(&["RLOCK", &key, "x"]), Value::error("ERR value is not an integer or out of range")),
+        (
+            encode_command(&["RLOCK", &key, "x"]),
+            Value::error(&with_usage("RLOCK", "ERR value is not an integer or out of range")),
+        ),
         (encode_command(&["ECHO", &long]), Value::bulk(&long)),
         (encode_command(&["REXTEND", &key, "t", "1000"]), Value::NullBulk),
         (b"echo \"\\x00\\n'\" \n".to_vec(), Value::bulk("\0\n'")),

@@ -8,6 +8,7 @@ use support::{ByteClient, Fault, Kind, Value, eventually, unique_key};
 
 use crate::common::{
     Random, Rig, every_primary_holds, every_rig, granted, no_primary_holds, occupy, patient, reasons, resp3, start,
+    with_usage,
 };
 
 /// Returns `count` unique keys.
@@ -69,7 +70,7 @@ async fn rmlock_nulls_and_errors_are_those_of_rlock() {
         (&["RMUNLOCK", "1", "a", "t", "more"], "ERR wrong number of arguments for 'rmunlock' command"),
         (&["RMEXTEND", "1", "a", "t", "x"], "ERR value is not an integer or out of range"),
     ] {
-        assert_eq!(client.call(words).await, Value::Error(text.to_owned()), "{words:?}");
+        assert_eq!(client.call(words).await, Value::Error(with_usage(words[0], text)), "{words:?}");
     }
     let many: Vec<String> = (0..65).map(|index| format!("k{index}")).collect();
     let refused = call(&mut client, "RMLOCK", &many, &["1000"]).await;

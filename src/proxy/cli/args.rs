@@ -360,6 +360,9 @@ pub struct DevArgs {
     /// Address to listen on [default: 127.0.0.1:6379, or the next free port]
     #[arg(long, value_name = "ADDR")]
     pub listen: Option<Address>,
+    /// Set any configuration key; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
+    pub set: Vec<(String, String)>,
 }
 
 #[expect(clippy::cast_possible_wrap, reason = "the limit is nine")]

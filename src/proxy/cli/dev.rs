@@ -3,7 +3,7 @@
 //! It starts real servers: the primaries, and one more as the upstream. So it behaves as production does: the user can
 //! kill or stop a primary, and the locks keep working. All data is in memory and all ports are on loopback. One
 //! temporary folder holds the servers' logs and is removed on exit. The proxy is the ordinary one with the ordinary
-//! configuration: `dev` passes its choices as flags, so environment variables still set the rest.
+//! configuration: `dev` passes its choices as flags, and `--set` or environment variables set the rest.
 //!
 //! Not for production: servers on one machine fail together, and the proxy has no password unless one is set.
 
@@ -108,6 +108,10 @@ async fn run_dev(args: DevArgs) -> Result<(), DevError> {
     };
     // Several instances with chosen addresses may start concurrently, so the kernel picks their pages' ports.
     let page_port = if args.listen.is_some() { 0 } else { first_free(PAGE_PORT).unwrap_or(0) };
+    let mut set = settings(page_port, |variable| env::var_os(variable).is_some());
+    set.retain(|(key, _)| args.set.iter().all(|(given, _)| given != key));
+    set.extend(args.set);
+
     let (listen, port_note) = listen_address(args.listen)?;
     let announce = |server: &Server| {
         let text = description(&program, &addresses, folder.path(), server.local_addresses(), server.admin_address());
@@ -115,7 +119,7 @@ async fn run_dev(args: DevArgs) -> Result<(), DevError> {
     };
 
     let (up, supervisors) = supervise(servers);
-    let served = serve(&addresses, &listen, page_port, announce, shutdown).await;
+    let served = serve(&addresses, &listen, set, announce, shutdown).await;
     drop(up);
     supervisors.join_all().await;
     folder.remove().map_err(cannot("remove the folder"))?;
@@ -139,7 +143,7 @@ struct Addresses {
 async fn serve(
     addresses: &Addresses,
     listen: &Address,
-    page_port: u16,
+    set: Vec<(String, String)>,
     announce: impl FnOnce(&Server),
     mut shutdown: ShutdownSignals,
 ) -> Result<(), DevError> {
@@ -147,7 +151,7 @@ async fn serve(
         primaries: addresses.primaries.iter().map(ToString::to_string).collect(),
         upstream: Some(addresses.upstream.to_string()),
         listen: vec![listen.to_string()],
-        set: settings(page_port, |variable| env::var_os(variable).is_some()),
+        set,
         ..SettingsArgs::default()
     };
     let (config, warnings) = Config::load(&flags.sources(env::vars_os()))?;

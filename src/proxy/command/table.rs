@@ -8,6 +8,8 @@
 //! <https://redis.io/docs/latest/commands/command/> and <https://redis.io/docs/latest/commands/command-docs/>. A lock
 //! command's entry is defined in that command's file.
 
+use std::fmt;
+
 use bytes::Bytes;
 
 use super::{CommandError, rbreak, rextend, rinspect, rlock, rlocks, rprimaries, runlock};
@@ -276,7 +278,38 @@ impl Argument {
     }
 }
 
+/// Formats an argument as redis-cli's hints do.
+impl fmt::Display for Argument {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let value = match self.kind {
+            ArgumentKind::PureToken => String::new(),
+            ArgumentKind::OneOf => joined(self.arguments, "|"),
+            ArgumentKind::Block => joined(self.arguments, " "),
+            _ if self.flags.contains(&"multiple") => format!("{0} [{0} ...]", self.name),
+            _ => self.name.to_owned(),
+        };
+        let text = format!("{} {value}", self.token.unwrap_or_default());
+
+        if self.flags.contains(&"optional") { write!(f, "[{}]", text.trim()) } else { f.write_str(text.trim()) }
+    }
+}
+
+fn joined(arguments: &[Argument], separator: &str) -> String {
+    arguments.iter().map(Argument::to_string).collect::<Vec<_>>().join(separator)
+}
+
 impl Entry {
+    /// Adds a lock command's usage to its error. Other commands keep Redis' exact message.
+    #[cold]
+    pub fn explain(&self, error: CommandError) -> CommandError {
+        match self.action {
+            Action::Lock(_) => {
+                error.with_usage(|| format!("{} {}", self.name.to_uppercase(), joined(self.arguments, " ")))
+            }
+            Action::Local(_) | Action::Subcommands => error,
+        }
+    }
+
     /// Whether the arity allows a request of `words` words, including the command name.
     pub fn takes(&self, words: usize) -> bool {
         let named = usize::try_from(self.arity.unsigned_abs()).unwrap_or(usize::MAX);

@@ -72,11 +72,11 @@ fn checks_come_in_the_order_of_redis() {
     let closed = SessionMode::Unauthenticated;
     assert!(matches!(refused("NOPE", closed), CommandError::UnknownCommand { .. }));
     assert!(matches!(refused("CLIENT NOPE", closed), CommandError::UnknownSubcommand { .. }));
-    assert_eq!(refused("RLOCK job", closed), CommandError::Arity("rlock"));
+    assert!(refused("RLOCK job", closed).is_arity());
     assert_eq!(refused("CLIENT", closed), CommandError::Arity("client"));
     assert_eq!(refused("CLIENT SETNAME", closed), CommandError::Arity("client|setname"));
     assert_eq!(refused("RLOCK job nope", closed), CommandError::NoAuthentication);
-    assert_eq!(refused("RLOCK job nope", SessionMode::Open), CommandError::Integer);
+    assert!(refused("RLOCK job nope", SessionMode::Open).to_string().starts_with("ERR value is not an integer"));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn before_auth_only_handshake_commands_are_routed() {
 #[test]
 fn arity_counts_as_in_redis() {
     for line in ["RLOCK", "RLOCK a", "RUNLOCK a", "RUNLOCK a b c", "REXTEND a b", "REXTEND a b 4 c"] {
-        assert!(matches!(refused(line, SessionMode::Open), CommandError::Arity(_)), "{line}");
+        assert!(refused(line, SessionMode::Open).is_arity(), "{line}");
     }
 }
 

@@ -56,7 +56,7 @@ fn check(words: &[Bytes], mode: SessionMode, version: Version) {
             let is_unknown = known.is_err();
             check_refusal(&error, is_unknown);
             if mode == SessionMode::Unauthenticated && known.is_ok_and(|entry| !entry.needs_no_authentication()) {
-                assert!(matches!(error, CommandError::NoAuthentication | CommandError::Arity(_)), "{error}");
+                assert!(matches!(error, CommandError::NoAuthentication) || error.is_arity(), "{error}");
             }
         }
         Route::Lock(command) => {

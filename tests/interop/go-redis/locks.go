@@ -45,7 +45,8 @@ func (p *pass) locks() {
 		"ERR value is not an integer or out of range":       {"RLOCK", job, "soon"},
 		"ERR syntax error": {"RLOCK", job, ttl, "NOPE"},
 	} {
-		expect("the error", fmt.Sprint(conn.Do(ctx, command...).Err()), want)
+		message, _, _ := strings.Cut(fmt.Sprint(conn.Do(ctx, command...).Err()), "; usage: ")
+		expect("the error", message, want)
 	}
 	expect("still the same connection", must(conn.ClientID(ctx).Result()), id)
 }

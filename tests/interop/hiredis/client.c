@@ -69,7 +69,7 @@ static void locks(redisContext *redis, redisContext *other) {
   expect(redis, "_", "REXTEND %s %s %d", lock.text, wrong, TTL);
   redisAppendCommand(redis, "REXTEND %s %s %d", lock.text, token.text, TTL);
   validity_next(redis);
-  expect(redis, "-ERR syntax error", "RLOCK %s %d NONSENSE", lock.text, TTL);
+  expect(redis, "-ERR syntax error" USAGE, "RLOCK %s %d NONSENSE", lock.text, TTL);
   release(redis, lock, token);
   expect(redis, ":0", "RUNLOCK %s %s", lock.text, token.text);
   release(other, lock, take(other, lock));

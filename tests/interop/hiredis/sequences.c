@@ -19,7 +19,7 @@ void pipelines(redisContext *redis) {
   expect_next(redis, "$1");
   Text token_b = granted_next(redis);
   expect_next(redis, "_");
-  expect_next(redis, "-ERR value is not an integer or out of range");
+  expect_next(redis, "-ERR value is not an integer or out of range" USAGE);
   expect_next(redis, ":2");
   redisAppendCommand(redis, "REXTEND %s %s %d", a.text, token_a.text, TTL);
   redisAppendCommand(redis, "GET %s", data.text);

@@ -15,6 +15,10 @@ typedef struct {
   char text[512];
 } Text;
 
+/// The end of an error in the arguments of RLOCK.
+#define USAGE \
+  "; usage: RLOCK key milliseconds [OWNER name] [WAIT milliseconds] [FENCE] [SHARED] [PERMITS count] [SESSION [NOTIFY]]"
+
 Text format(const char *format, ...) __attribute__((format(printf, 1, 2)));
 Text key(const char *name);
 const char *environment(const char *name);

@@ -63,7 +63,7 @@ async function check(label, Redis, Command, options, { protocol, noauth }) {
   assertValidity(await redis.call('REXTEND', key('job'), token, 2 * ttl), 2 * ttl);
   assert.equal(await unlock(redis, 'job', token), 1);
   await eventually('the primary holds nothing', async () => (await primary.get(key('job'))) === null);
-  await assert.rejects(redis.call('RLOCK', key('job'), ttl, 'NOW'), /^ReplyError: ERR syntax error$/);
+  await assert.rejects(redis.call('RLOCK', key('job'), ttl, 'NOW'), /^ReplyError: ERR syntax error; usage/);
   const command = new Command('RLOCK', [key('job'), ttl], { replyEncoding: 'utf8' });
   assert.equal(await unlock(redis, 'job', granted(await redis.sendCommand(command))), 1);
   ok(3, 'locks');
@@ -87,7 +87,7 @@ async function check(label, Redis, Command, options, { protocol, noauth }) {
   const taken = await taking.call('RLOCK', key('a'), ttl).call('RLOCK', key('c'), 'soon').incr(s).exec();
   const [a, b] = [granted(taken[1][1]), granted(taken[3][1])];
   assert.deepEqual([0, 2, 4, 6].map((i) => taken[i]), [[null, 'OK'], [null, '1'], [null, null], [null, 2]]);
-  assert.equal(taken[5][0].message, 'ERR value is not an integer or out of range');
+  assert.match(taken[5][0].message, /^ERR value is not an integer or out of range; usage/);
   const giving = redis.pipeline().call('REXTEND', key('a'), a, ttl).incr(s).call('RUNLOCK', key('a'), a);
   const given = await giving.call('RUNLOCK', key('b'), b).get(s).call('RUNLOCK', key('a'), a).exec();
   assertValidity(given[0][1], ttl);

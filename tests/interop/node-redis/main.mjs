@@ -63,7 +63,7 @@ async function check(label, RESP) {
   assertValidity(await client.sendCommand(rextend('job', token, 2 * ttl)), 2 * ttl);
   assert.equal(await unlock(client, 'job', token), 1);
   await eventually('the primary holds nothing', async () => (await primary.get(key('job'))) === null);
-  await assert.rejects(client.sendCommand(rlock('job', 'NOW')), /^Error: ERR syntax error$/);
+  await assert.rejects(client.sendCommand(rlock('job', 'NOW')), /^Error: ERR syntax error; usage/);
   assert.equal(await unlock(client, 'job', await lock(client, 'job')), 1);
   ok(3, 'locks');
 
@@ -94,7 +94,7 @@ async function check(label, RESP) {
     unlock(client, 'a', a[0]),
   ]);
   assertValidity(extended.value, ttl);
-  assert.equal(rest[2].reason.message, 'ERR value is not an integer or out of range');
+  assert.match(rest[2].reason.message, /^ERR value is not an integer or out of range; usage/);
   assert.deepEqual(rest.map(({ value }) => value), [3, 1, undefined, 1, 0]);
   ok(5, 'pipelines');
 

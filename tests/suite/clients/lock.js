@@ -45,7 +45,7 @@ async function main() {
   assert.equal(await proxy.call('RUNLOCK', key, token), 0);
   assert.equal(await proxy.call('REXTEND', key, token, 50000), null);
   await expectEverywhere(primaries, key, null);
-  await assert.rejects(proxy.call('RLOCK', key, 'soon'), /^ReplyError: ERR value is not an integer or out of range$/);
+  await assert.rejects(proxy.call('RLOCK', key, 'soon'), /^ReplyError: ERR value is not an integer or out of range; usage/);
 
   // Auto-pipelining: the commands go out in one write, and the replies arrive in order.
   const replies = await Promise.all([0, 1, 2].map((n) => proxy.call('RLOCK', `${key}:${n}`, 30000)));

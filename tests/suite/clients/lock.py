@@ -55,7 +55,7 @@ def main():
         proxy.execute_command("RLOCK", key, "soon")
         sys.exit("no error for a ttl that is no number")
     except redis.ResponseError as error:
-        expect(str(error), "value is not an integer or out of range", "the error")
+        expect(str(error).split(";")[0], "value is not an integer or out of range", "the error")
     print("done")
 
 

@@ -80,3 +80,21 @@ pub(crate) async fn take_with_retries(proxy: &Proxy, key: &str, ttl: &str) -> Lo
 /// The advice that ends the error for a ttl above `max_ttl_ms`.
 pub(crate) const RAISE_MAX_TTL: &str = "; for locks of up to a day, raise max_ttl_ms in the proxy's file and reload it \
                                         (SIGHUP), or restart the proxy with --set max_ttl_ms=N";
+
+/// Returns `error` as a lock command gives it: with its usage, if the words are those of Redis.
+pub(crate) fn with_usage(command: &str, error: &str) -> String {
+    let command = command.to_uppercase();
+    let arguments = match command.as_str() {
+        "RLOCK" => {
+            "key milliseconds [OWNER name] [WAIT milliseconds] [FENCE] [SHARED] [PERMITS count] [SESSION [NOTIFY]]"
+        }
+        "RUNLOCK" => "key token",
+        "REXTEND" => "key token milliseconds [WITHIN validity] [WAIT timeout] [SESSION [NOTIFY]]",
+        "RMLOCK" => "numkeys key [key ...] milliseconds [OWNER name] [WAIT milliseconds] [SHARED] [SESSION [NOTIFY]]",
+        "RMUNLOCK" => "numkeys key [key ...] token",
+        "RMEXTEND" => "numkeys key [key ...] token milliseconds [WITHIN validity] [WAIT timeout]",
+        _ => return error.to_owned(),
+    };
+    let is_bare = ["ERR wrong number", "ERR syntax", "is not an integer"].iter().any(|words| error.contains(words));
+    if is_bare { format!("{error}; usage: {command} {arguments}") } else { error.to_owned() }
+}

@@ -4,6 +4,7 @@
 use support::{ByteClient, Feature, Kind, Value, unique_key};
 
 use super::{Front, LONG, granted, pipeline};
+use crate::common::with_usage;
 
 const IN_TRANSACTION: &str = "ERR Command not allowed inside a transaction";
 const DISCARDED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -66,7 +67,7 @@ async fn an_invalid_lock_command_also_aborts_the_transaction() {
         client
             .send_raw(pipeline(&[&["MULTI"], &["RLOCK", "k"], &["SET", &data, "v"], &["EXEC"], &["EXISTS", &data]]))
             .await;
-        let arity = "ERR wrong number of arguments for 'rlock' command";
+        let arity = &with_usage("RLOCK", "ERR wrong number of arguments for 'rlock' command");
         assert_eq!(errors(&client.read_replies(5).await), ["+OK", arity, "+QUEUED", DISCARDED, ":0"]);
         assert!(!front.upstream.exists(&data).await);
         locks_work(&mut client).await;

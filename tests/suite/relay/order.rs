@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::{Front, LONG, PROXY, SLOW, every_primary_holds, granted, options, pipeline, voting};
 use crate::common::Random;
+use crate::common::with_usage;
 
 /// Total number of locked increments that the clients of a test perform, spread over `KEYS` keys.
 const TURNS: u64 = 1000;
@@ -314,7 +315,7 @@ async fn commands_after_a_refused_lock_command_still_run() {
             .send_raw(pipeline(&[&["RLOCK", &job, LONG], &["INCR", &data], &["RLOCK", &job, "x"], &["INCR", &data]]))
             .await;
         let replies = client.read_replies(4).await;
-        let refusal = Value::error("ERR value is not an integer or out of range");
+        let refusal = Value::error(&with_usage("RLOCK", "ERR value is not an integer or out of range"));
         assert_eq!(replies, [Value::NullArray, Value::Integer(1), refusal, Value::Integer(2)]);
     }
 }

@@ -4,6 +4,7 @@ use support::servers::shared;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::{LONG, PROXY, granted, options, pipeline, proxy_before};
+use crate::common::with_usage;
 
 pub(super) const PASSWORD: &str = "secret";
 
@@ -92,7 +93,11 @@ async fn checks_come_in_the_servers_own_order() {
         let proxy = proxy_before(kind, &upstream.address()).await;
         let mut client = proxy.connect().await;
         let arity = client.call(&["RLOCK", "k"]).await;
-        assert_eq!(arity, Value::error("ERR wrong number of arguments for 'rlock' command"), "{kind}");
+        assert_eq!(
+            arity,
+            Value::error(&with_usage("RLOCK", "ERR wrong number of arguments for 'rlock' command")),
+            "{kind}"
+        );
         may_not_lock(&mut client, kind, "NOAUTH").await;
         let argument = client.call(&["RLOCK", "k", "nonsense"]).await;
         assert!(argument.is_error_with("NOAUTH"), "{argument:?}");

@@ -20,6 +20,8 @@ use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_KEEPALIVE, RUN_KEEPALIVE_PROBES};
 use crate::net::{self, Conversation};
 use crate::protocol::{Answer, encode_request};
 
+const UNKNOWN_COMMAND: &str = "ERR unknown command";
+
 /// Keep-alive detects a connection that a firewall drops during a long wait.
 const TCP: Tcp = Tcp {
     keepalive_idle: RUN_KEEPALIVE,
@@ -54,15 +56,16 @@ impl From<Error> for Failure {
 }
 
 fn with_remedy(denial: &str) -> String {
-    const REMEDIES: [(&str, &str); 4] = [
+    const REMEDIES: [(&str, &str); 5] = [
         ("NOAUTH", "no password was given; set REDLOCK_PROXY_URL=redis://[user]:password@host:port"),
         ("WRONGPASS", "correct the user or the password in REDLOCK_PROXY_URL or --via"),
         ("ERR AUTH", "remove the password from REDLOCK_PROXY_URL or --via"),
         ("NOPERM", "give this user the permission, or name another user in REDLOCK_PROXY_URL or --via"),
+        (UNKNOWN_COMMAND, "give the proxy's address with --via or REDLOCK_PROXY_URL"),
     ];
     match REMEDIES.iter().find(|(code, _)| denial.starts_with(code)) {
         Some((_, remedy)) => format!("{denial} ({remedy})"),
-        None => "the server is not a redlock-proxy: it does not know RLOCK".to_owned(),
+        None => denial.to_owned(),
     }
 }
 
@@ -161,6 +164,10 @@ impl Connection {
                 }
             }
             match answer {
+                // The rest of that reply quotes the arguments, which may include a token.
+                Answer::Error(words) if words.starts_with(UNKNOWN_COMMAND.as_bytes()) => {
+                    Err(RequestError::Reply(format!("{UNKNOWN_COMMAND}: {} is not a redlock-proxy", proxy.address)))
+                }
                 // The proxy closes the connection after some errors.
                 Answer::Error(words) => Err(RequestError::Reply(printable(&words))),
                 answer => {

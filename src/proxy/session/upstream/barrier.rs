@@ -215,7 +215,7 @@ impl UpstreamRelay {
     fn take_command(&mut self, session: &SessionView<'_>, request: Request) -> Option<RelayEvent> {
         let pending = match route(session, SessionMode::Open, request) {
             // Same order of checks as in Redis: arity, then authentication, then everything else.
-            route @ Route::Refuse(CommandError::Arity(_)) => return Some(RelayEvent::Routed(route)),
+            Route::Refuse(error) if error.is_arity() => return Some(RelayEvent::Routed(Route::Refuse(error))),
             Route::Local(request) if request.command != LocalCommand::Info => match local::CommandQuery::of(&request) {
                 Ok(local::CommandQuery::Known(reply)) => return Some(RelayEvent::Reply(reply)),
                 Ok(local::CommandQuery::Ask(_)) => Route::Local(request),
@@ -400,7 +400,7 @@ impl UpstreamRelay {
         let name = request.arguments.first().map(|name| String::from_utf8_lossy(name).to_ascii_lowercase());
         let reply = match route(session, SessionMode::Open, request) {
             // As in Redis, arity is checked before the connection's state.
-            Route::Refuse(error @ CommandError::Arity(_)) => error.into(),
+            Route::Refuse(error) if error.is_arity() => error.into(),
             _ if state == ConnectionState::Transaction => {
                 Reply::Error("ERR Command not allowed inside a transaction".into())
             }

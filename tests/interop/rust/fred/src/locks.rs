@@ -33,7 +33,8 @@ impl Pass {
             (&["RLOCK", key, "soon"], "ERR value is not an integer or out of range"),
             (&["RLOCK", key, "1000", "NOPE"], "ERR syntax error"),
         ] {
-            assert_eq!(command::<Value>(client, invalid).await.unwrap_err().details(), words);
+            let error = command::<Value>(client, invalid).await.unwrap_err();
+            assert!(error.details().starts_with(words), "{error}");
         }
         assert_eq!(command::<u64>(client, &["CLIENT", "ID"]).await?, id, "still the same connection");
         let token = lock(client, key).await?;

@@ -22,7 +22,8 @@ pub(super) fn locks(pass: Pass, connection: &mut Connection) -> RedisResult<()> 
     let token = lock(connection, &key)?;
     release(connection, &key, &token)?;
     for (invalid, words) in invalid_commands(&key) {
-        assert_eq!(server_error(invalid.query::<Value>(connection)), words);
+        let error = server_error(invalid.query::<Value>(connection));
+        assert!(error.starts_with(words), "{error}");
     }
     assert_eq!(id(connection)?, id_before, "still the same connection");
     Ok(())

@@ -20,7 +20,8 @@ pub(super) async fn locks(pass: Pass, connection: &mut MultiplexedConnection) ->
     assert_eq!(runlock(&key, WRONG_TOKEN).query_async::<u8>(connection).await?, 0);
     release(connection, &key, &token).await?;
     for (invalid, words) in invalid_commands(&key) {
-        assert_eq!(server_error(invalid.query_async::<Value>(connection).await), words);
+        let error = server_error(invalid.query_async::<Value>(connection).await);
+        assert!(error.starts_with(words), "{error}");
     }
     let token = lock(connection, &key).await?;
     release(connection, &key, &token).await
