@@ -159,6 +159,7 @@ followed! {
     the_page_of_existing_locks_can_be_followed = "docs/existing-locks.md",
     the_page_of_guarantees_can_be_followed = "docs/guarantees.md",
     the_page_for_kubernetes_can_be_followed = "docs/kubernetes.md",
+    the_page_of_limits_can_be_followed = "docs/limits.md",
     the_page_of_lock_code_can_be_followed = "docs/lock-code.md",
     the_page_of_monitoring_can_be_followed = "docs/monitoring.md",
     the_page_of_older_versions_can_be_followed = "docs/older-versions.md",
@@ -171,6 +172,7 @@ followed! {
     the_page_of_run_can_be_followed = "docs/run.md",
     the_page_of_safety_can_be_followed = "docs/safety.md",
     the_page_for_troubleshooting_can_be_followed = "docs/troubleshooting.md",
+    the_page_of_ttls_can_be_followed = "docs/ttl.md",
     the_page_of_upgrading_can_be_followed = "docs/upgrading.md",
     the_page_of_users_can_be_followed = "docs/users.md",
 }

@@ -54,7 +54,8 @@ impl Page {
     pub(super) fn all() -> Vec<Self> {
         let mut pages = Self::manual();
         let others = ["ARCHITECTURE.md", "CHANGELOG.md", "bench/README.md", "tests/peers/README.md", "tests/README.md"];
-        let tests = ["tests/interop/README.md", "tests/torture/README.md", "fuzz/README.md"];
+        let tests =
+            ["tests/interop/README.md", "tests/simulation/README.md", "tests/torture/README.md", "fuzz/README.md"];
         pages.extend(others.iter().chain(&tests).chain(&["SECURITY.md"]).map(|path| Self::read(path)));
         pages
     }

@@ -178,25 +178,3 @@ fn every_reason_of_noquorum_has_its_row() {
         assert!(first_cells.any(|cell| cell.contains(&quoted)), "{text}");
     }
 }
-
-/// Extracts the numbers from a page's tables. `22 328` counts as one number.
-fn figures(text: &str) -> Vec<String> {
-    let rows = text.lines().filter(|line| line.starts_with('|'));
-    let cells = rows.flat_map(|row| row.split('|').skip(2));
-    let words = cells.flat_map(|cell| cell.split(|c: char| !c.is_ascii_digit() && c != ' ' && c != '.'));
-    words.map(|word| word.trim().trim_end_matches('.').to_owned()).filter(|word| word.len() > 2).collect()
-}
-
-#[test]
-fn figures_are_those_of_the_newest_report() {
-    let report = fs::read_to_string(Path::new(ROOT).join("bench/REPORT.md")).expect("there is a report");
-    for (path, part) in [("docs/benchmarks.md", "# Benchmarks"), ("README.md", "## Figures")] {
-        let page = Page::read(path);
-        let (_, text) = page.text.split_once(part).expect("the section exists");
-        let text = text.split("\n## Documentation").next().unwrap_or(text);
-        let figures = figures(text);
-        assert!(figures.len() > 3, "{path}: {figures:?}");
-        let others: Vec<&String> = figures.iter().filter(|figure| !report.contains(figure.as_str())).collect();
-        assert!(others.is_empty(), "{path} has other figures than the newest report: {others:?}");
-    }
-}

@@ -7,7 +7,7 @@ mod quotes;
 use std::ops::Range;
 use std::time::Duration;
 
-pub use self::quotes::{Excuse, Excused};
+pub use self::quotes::{Excuse, Excused, Source};
 
 /// A period in which one member answers late or not at all.
 #[derive(Debug, Clone)]

@@ -37,13 +37,16 @@ fn a_renewed_lock_is_missing_on_at_most_a_minority() {
 }
 
 #[test]
-fn every_excuse_quotes_the_guarantees() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guarantees.md");
-    let page = std::fs::read_to_string(path).expect("the page exists");
-    let mut text = page.split_whitespace().collect::<Vec<_>>().join(" ").replace('[', "");
-    while let Some((before, link)) = text.split_once("](") {
-        text = before.to_owned() + link.split_once(')').expect("a link ends").1;
+fn every_excuse_quotes_the_manual() {
+    let missing: Vec<_> = Excuse::ALL.iter().filter(|excuse| !excuse.source.says(excuse.sentence)).collect();
+    assert!(missing.is_empty(), "not in the manual: {missing:#?}");
+}
+
+#[test]
+fn a_quote_counts_only_under_its_own_number() {
+    let words = "Two programs use the same `OWNER`.";
+    assert!(Source::Limit("1.2").says(words));
+    for number in ["1", "1.1", "1.3", "1.20", "99.1"] {
+        assert!(!Source::Limit(number).says(words), "{number}");
     }
-    let missing: Vec<_> = Excuse::ALL.iter().filter(|excuse| !text.contains(excuse.sentence)).collect();
-    assert!(missing.is_empty(), "not in docs/guarantees.md: {missing:#?}");
 }
