@@ -1,4 +1,4 @@
-//! The oracles, all of which run in every world. Each checks one section of docs/guarantees.md.
+//! The oracles, all of which run in every world. Each checks one promise of docs/guarantees.md or docs/limits.md.
 //!
 //! They judge by the [`Ledger`], which has the clients' replies and the servers' records, and by the [`Truth`] about the
 //! faults. What a proxy believes excuses nothing.
