@@ -63,6 +63,8 @@ pub(crate) struct Client {
     pub(crate) beat: Ms,
     /// Whether all its adopted locks have one value, such as its host's name.
     pub(crate) reuses_value: bool,
+    /// Whether it takes adopted locks with a script that reads the holder's value, as bsm/redislock does.
+    pub(crate) takes_by_script: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

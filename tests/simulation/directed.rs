@@ -48,6 +48,7 @@ pub(crate) const ONCE: Client = Client {
     spread: 0,
     beat: 0,
     reuses_value: false,
+    takes_by_script: false,
 };
 /// Keeps it until its validity or the schedule ends.
 pub(crate) const HOLDER: Client = Client { hold: (EVER, EVER), ..ONCE };

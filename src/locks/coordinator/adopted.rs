@@ -69,7 +69,7 @@ use super::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::adopt::{Consulted, CountChange, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
 use crate::backoff::Backoff;
 use crate::coordinator::release::WakeWaiters;
-use crate::limits::{ADOPTED_BACKOFF, ADOPTED_STALL_TIME, COUNT_CHANGE_TIME};
+use crate::limits::{ADOPTED_BACKOFF, ADOPTED_STALL_TIME, COUNT_CHANGE_TIME, RACE_MAX_DURATION};
 use crate::lock::{
     AdoptedRecord, DeleteReason, GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource,
     Revision, SafetyBounds, Token, Ttl,
@@ -259,7 +259,7 @@ impl<'a> Execution<'a> {
                 }
                 Ok(None) => {
                     self.note_duration(began);
-                    if has_read && self.coordinator.clock.now() > self.deadline {
+                    if has_read && self.is_out_of_time() {
                         return Err(CONTENDED);
                     }
                 }
@@ -270,6 +270,13 @@ impl<'a> Execution<'a> {
             tried = Box::pin(self.read_and_try()).await;
             has_read = true;
         }
+    }
+
+    /// An acquisition gets as long as any race, since each short hold of a rival makes it start again.
+    fn is_out_of_time(&self) -> bool {
+        let now = self.coordinator.clock.now();
+        let is_racing = self.has_attempted && !self.coordinator.rules.limits_attempts();
+        now > self.deadline && !(is_racing && now.since(self.patience.began) < RACE_MAX_DURATION)
     }
 
     /// Tries the ways that need no read of the command's own. Returns `Ok(None)` once it may read.
@@ -539,6 +546,7 @@ impl<'a> Execution<'a> {
                 }
                 Ok(evaluated.map(|evaluated| Served { evaluated, lock }))
             }
+            Proposed::Lost if evaluated.is_none() => self.give_way().await.map(|()| None),
             Proposed::Lost => self.pause().await.map(|()| None),
         }
     }
@@ -694,6 +702,15 @@ impl<'a> Execution<'a> {
     /// proxy would starve the others.
     async fn pause(&self) -> Result<(), Unserved> {
         sleep(Backoff::new(ADOPTED_BACKOFF).next_with_full_jitter(self.coordinator.entropy.jitter())).await;
+        self.check_client()
+    }
+
+    /// Backs off after a lost confirmation. Distant proposers each get their nearest member, and after a mere pause they would
+    /// collide again. Any proposal that succeeds also confirms the grant.
+    async fn give_way(&mut self) -> Result<(), Unserved> {
+        self.guard = None;
+        let spread = (4 * self.coordinator.round_trip()).clamp(ADOPTED_BACKOFF, SafetyBounds::PROMPT);
+        sleep(Backoff::new(spread).next_with_full_jitter(self.coordinator.entropy.jitter())).await;
         self.check_client()
     }
 

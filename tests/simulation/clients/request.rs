@@ -18,6 +18,9 @@ use crate::oracles::{Key, Reply};
 use crate::schedule::Ms;
 use crate::world::{Proxy, now, sleep, with};
 
+const TAKE: &[u8] = b"return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) \
+    or redis.call('get', KEYS[1]) == ARGV[1] and redis.call('set', KEYS[1], ARGV[1], 'px', ARGV[2])";
+
 #[derive(Clone)]
 pub(super) struct Attempt {
     pub(super) request: usize,
@@ -125,12 +128,13 @@ impl Attempt {
     /// The client counts on its whole ttl from the reply.
     async fn set(&self) -> Result<Option<Held>, Reply> {
         let (key, ttl) = (Key::of(self.client.lock).resource(), self.ttl.to_string());
-        let served = serve(
-            &self.proxy,
-            &self.presence,
-            &[b"SET", key.as_bytes(), self.value().as_bytes(), b"NX", b"PX", ttl.as_bytes()],
-        )
-        .await;
+        let value = self.value();
+        let words: [&[u8]; 6] = if self.client.takes_by_script {
+            [b"EVAL", TAKE, b"1", key.as_bytes(), value.as_bytes(), ttl.as_bytes()]
+        } else {
+            [b"SET", key.as_bytes(), value.as_bytes(), b"NX", b"PX", ttl.as_bytes()]
+        };
+        let served = serve(&self.proxy, &self.presence, &words).await;
         let lock = served.map_err(|error| Reply::Error(format!("{error:?}")))?.lock.ok_or(Reply::Null)?;
         let (is_whole, grant) = (lock.is_whole(self.proxy.coordinator.clock().now()), lock.into_grant());
         let id = with(|world| world.granted(self.request, &grant));

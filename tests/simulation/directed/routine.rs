@@ -129,3 +129,23 @@ fn a_rescue_begins_its_wait_behind_a_rivals_attempt() {
     let schedule = routine(8_000, [(0, Run(holder)), (3_000, attempt), (3_000, Isolate(B, EVER))]);
     expect(&schedule, |world| world.counted("rescue") == 1 && world.storing_at(6_100) == ABC);
 }
+
+/// Such a rival has the holder's grant confirmed before it is refused. With two voters, each proposer gets its nearest one.
+#[test]
+fn rivals_that_read_the_value_do_not_duel_with_the_holder() {
+    let racer = |proxy| Client {
+        proxy,
+        seed: proxy as u64,
+        kind: Kind::Adopted,
+        takes_by_script: true,
+        ttl: 10_000,
+        hold: (50, 500),
+        pause: (50, 150),
+        repeats: usize::MAX,
+        ..ONCE
+    };
+    let sites = [Slow(P0, B, 60, EVER), Slow(P1, A, 60, EVER), Slow(P2, A | B, 60, EVER), Stop(C, Crash, EVER)];
+    let racers = [0, 1, 2].map(|proxy| (3_000, Run(racer(proxy))));
+    let schedule = routine(40_000, sites.map(|event| (0, event))).and(racers).with_proxies(3);
+    expect(&schedule, |world| world.held() > 45);
+}

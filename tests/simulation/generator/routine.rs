@@ -77,6 +77,8 @@ fn clients(setup: &Setup, random: &mut Random) -> Vec<(Ms, Event)> {
                 reuses_value: random.percent(50),
                 ..habits(client, setup.max_ttl, pace, &proxies, random)
             };
+            // With a reused value, that script would renew the client's abandoned lock.
+            let client = Client { takes_by_script: !client.reuses_value, ..client };
             events.push((0, Event::Run(client)));
         }
     }
