@@ -22,6 +22,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use crate::limits::ACCEPT_BACKLOG;
 use crate::{Address, Peer, Socket};
 
+#[cfg(any(target_os = "linux", target_os = "android"))]
 const LOG_TARGET: &str = "redlock_proxy::net::listener";
 
 /// A TCP or Unix listening socket.
@@ -406,8 +407,15 @@ impl fmt::Display for InheritedSocket {
     }
 }
 
+#[cfg(any(target_os = "linux", target_os = "android"))]
 fn is_listening<S: std::os::fd::AsFd>(socket: &S) -> bool {
     SockRef::from(socket).is_listener().unwrap_or(false)
+}
+
+/// macOS cannot read `SO_ACCEPTCONN`. This still rejects the usual mistake, an accepted connection.
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+fn is_listening<S: std::os::fd::AsFd>(socket: &S) -> bool {
+    SockRef::from(socket).peer_addr().is_err()
 }
 
 #[cfg(test)]

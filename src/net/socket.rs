@@ -194,6 +194,7 @@ impl Socket {
 
     /// Sets `TCP_CORK` if `cork` is true, and clears it otherwise. The option makes the kernel delay partial packets.
     /// Does nothing except for TCP on Linux.
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables, clippy::unused_self, clippy::unnecessary_wraps))]
     fn set_cork(&self, cork: bool) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         if let Some(stream) = self.tcp() {
@@ -264,6 +265,7 @@ impl Socket {
 
     /// Sets `TCP_USER_TIMEOUT`, which drops the connection if sent data stays unacknowledged for too long. The timeout
     /// also applies to a live peer that has stopped reading, so do not use it for clients that may read slowly.
+    #[cfg_attr(not(any(target_os = "linux", target_os = "android")), expect(unused_variables))]
     pub fn limit_unacknowledged(&self, tcp: &Tcp) -> io::Result<()> {
         #[cfg(any(target_os = "linux", target_os = "android"))]
         if let (Some(stream), Some(timeout)) = (self.tcp(), tcp.user_timeout) {

@@ -1,11 +1,5 @@
 //! Tests of taking over a listening address and handing it to a successor.
 
-use std::time::Duration;
-
-use bytes::BytesMut;
-use tokio::io::Interest;
-use tokio::time::timeout;
-
 use super::*;
 
 fn anywhere() -> Address {
@@ -86,6 +80,12 @@ async fn shared_socket_file_hands_new_connections_to_the_successor() {
 #[cfg(any(target_os = "linux", target_os = "android"))]
 #[tokio::test]
 async fn pending_connections_are_accepted_after_a_listener_stops() {
+    use std::time::Duration;
+
+    use bytes::BytesMut;
+    use tokio::io::Interest;
+    use tokio::time::timeout;
+
     let previous = bind_shared(&anywhere()).await.expect("a free port");
     let address = previous.local_address().expect("bound");
     let Address::Tcp { host, port } = address.clone() else { panic!("a TCP listener") };

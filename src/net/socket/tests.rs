@@ -33,6 +33,7 @@ async fn keepalive_and_user_timeout_are_set_as_configured() {
     assert_eq!(options.tcp_keepalive_time().expect("an option"), Duration::from_secs(11));
     assert_eq!(options.tcp_keepalive_interval().expect("an option"), Duration::from_secs(7));
     assert_eq!(options.tcp_keepalive_retries().expect("an option"), 5);
+    #[cfg(target_os = "linux")]
     assert_eq!(options.tcp_user_timeout().expect("an option"), Some(Duration::from_millis(1_500)));
 }
 

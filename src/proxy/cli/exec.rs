@@ -66,6 +66,7 @@ fn die_with_parent(parent: u32) -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
 fn die_with_parent(_parent: u32) -> io::Result<()> {
     Ok(())
 }

@@ -242,6 +242,7 @@ pub(super) fn adopt_orphans() -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
 pub(super) fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }

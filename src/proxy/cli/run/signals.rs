@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::process::Command;
 
 use rustix::process::Signal;
 use signal_hook::iterator::backend::SignalDelivery;
@@ -121,11 +122,29 @@ pub(super) fn ignore_termination() -> Option<Listener> {
     terminate
 }
 
-/// Returns those of `signals` that this process does not ignore, or all of them if `/proc` is unavailable.
+/// Returns those of `signals` that this process does not ignore, or all of them if that is unknown.
 fn not_ignored(signals: impl IntoIterator<Item = Signal>) -> impl Iterator<Item = Signal> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    // Bit 0 is signal 1.
-    let ignored = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    signals.into_iter().filter(move |signal| ignored & (1 << (signal.as_raw() - 1)) == 0)
+    let signals: Vec<Signal> = signals.into_iter().collect();
+    let found = not_ignored_in_proc(&signals).or_else(|| not_ignored_in_shell(Command::new("/bin/sh"), &signals));
+    found.unwrap_or(signals).into_iter()
 }
+
+fn not_ignored_in_proc(signals: &[Signal]) -> Option<Vec<Signal>> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    // Bit 0 is signal 1.
+    let ignored = u64::from_str_radix(mask.trim(), 16).ok()?;
+    Some(signals.iter().copied().filter(|signal| ignored & (1 << (signal.as_raw() - 1)) == 0).collect())
+}
+
+/// For systems without `/proc`, since `sigaction` is unsafe: a POSIX shell cannot trap a signal that it has inherited
+/// as ignored.
+fn not_ignored_in_shell(mut shell: Command, signals: &[Signal]) -> Option<Vec<Signal>> {
+    const SCRIPT: &str = r#"for number do trap "echo $number" "$number"; kill "-$number" $$; done; exit 0"#;
+    shell.env_clear().args(["-c", SCRIPT, "sh"]).args(signals.iter().map(|signal| signal.as_raw().to_string()));
+    let output = shell.output().ok().filter(|output| output.status.success())?;
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| Signal::from_named_raw(line.parse().ok()?)).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -7,7 +7,8 @@ async fn bind_error_names_the_address_and_the_reason() {
     let _taken = Listener::bind(&address).await.expect("a fresh name");
     let bound = bind(&address.clone().into(), BindOptions::default(), BIND_TIMEOUT).await;
     let error = BoundListener::new(bound, &Listen::from(address.clone())).expect_err("it is taken");
-    assert_eq!(error.to_string(), format!("cannot listen on {address}: Address already in use (os error 98)"));
+    let code = rustix::io::Errno::ADDRINUSE.raw_os_error();
+    assert_eq!(error.to_string(), format!("cannot listen on {address}: Address already in use (os error {code})"));
 }
 
 #[tokio::test]
