@@ -25,6 +25,10 @@ spec:
             - --primary=lock-2.example:6379
             - --primary=lock-3.example:6379
             - --set=admin.listen=0.0.0.0:9379
+          env:
+            # One thread for each requested core, rounded up. The default follows the node's cores.
+            - name: REDLOCK_PROXY_WORKER_THREADS
+              valueFrom: {resourceFieldRef: {resource: requests.cpu}}
           ports:
             - {name: redlock-admin, containerPort: 9379}
           # The application starts when locks can be taken. A new set of primaries may wait for as long as a day, and a

@@ -7,6 +7,8 @@ services:
       - --primary=lock-1.example:6379
       - --primary=lock-2.example:6379
       - --primary=lock-3.example:6379
+      # The default follows the host's cores.
+      - --set=worker_threads=1
     volumes: ["socket:/run/redlock-proxy"]
     # The image's default health check uses 127.0.0.1:6379.
     healthcheck:

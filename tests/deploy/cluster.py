@@ -7,6 +7,7 @@ and stops the pods, and this machine's programs replace those of the images.
 
 import collections
 import itertools
+import math
 import os
 import shutil
 import subprocess
@@ -151,6 +152,9 @@ class Pod:
         source = entry.get("valueFrom", {})
         if secret := source.get("secretKeyRef"):
             return self.cluster.secrets[secret["name"]][secret["key"]]
+        if source == {"resourceFieldRef": {"resource": "requests.cpu"}}:
+            cpu = str(self.container["resources"]["requests"]["cpu"])
+            return math.ceil(float(cpu.replace("m", "e-3")))
         return self.name if source == {"fieldRef": {"fieldPath": "metadata.name"}} else entry["value"]
 
     def within(self, command):

@@ -62,6 +62,19 @@ class Chart(unittest.TestCase):
                 kubernetes_validate.validate(resource, version, strict=True)
             self.assertLessEqual(len(resource["metadata"]["name"]), 52)
 
+    def test_worker_threads_follow_the_cpu_request(self):
+        for values, threads in [
+            ({}, 1),
+            ({"resources": {"requests": {"cpu": "2000m"}, "limits": {"cpu": 8}}}, 2),
+            ({"resources": {"requests": {"cpu": 2.5}}}, 3),
+            ({"resources": {"requests": {"cpu": None}, "limits": {"cpu": "4"}}}, 4),
+            ({"resources": None}, 1),
+            ({"config": {"worker_threads": 0}}, 0),
+        ]:
+            maps = Release({**DRAGONFLY, **values}).all("ConfigMap")
+            (config,) = [each["data"]["redlock-proxy.yaml"] for each in maps if "redlock-proxy.yaml" in each["data"]]
+            self.assertEqual(yaml.safe_load(config)["worker_threads"], threads, values)
+
     def test_each_selector_finds_one_kind_of_pod(self):
         proxy, primary = self.plain.template("Deployment"), self.plain.template("StatefulSet")
         for resource in self.plain.resources:

@@ -158,6 +158,14 @@ class Pods(unittest.TestCase):
             # A proxy with an upstream gets clients although its primaries are unreachable.
             self.assertEqual(proxy.passes("readinessProbe"), "upstream:" in values)
 
+    def test_sidecar_has_a_worker_for_each_requested_core(self):
+        template = yaml.safe_load((ROOT / "deploy/kubernetes/sidecar.yaml").read_text())["spec"]["template"]
+        (container,) = template["spec"]["initContainers"]
+        container["resources"]["requests"]["cpu"] = "6500m"
+        sidecar = self.cluster().start("application", template, container)
+        checked = sidecar.exec("redlock-proxy", "check", *container["args"])
+        self.assertRegex(checked.stdout, r"worker_threads\W+7\b")
+
     def test_sidecar_outlasts_the_longest_quarantine(self):
         template = yaml.safe_load((ROOT / "deploy/kubernetes/sidecar.yaml").read_text())["spec"]["template"]
         cluster = self.cluster()

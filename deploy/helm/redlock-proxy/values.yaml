@@ -51,6 +51,7 @@ serviceMonitor:
   labels: {}
   interval: 15s
 
+# A proxy gets one worker thread for each requested core, rounded up, unless `config` has `worker_threads`.
 resources:
   requests: {cpu: 100m, memory: 64Mi}
   limits: {memory: 512Mi}

@@ -36,6 +36,13 @@
 {{- /* The second address is for the command-line tools in the pod, which then need no TLS. */ -}}
 {{- $config = merge $config (dict "listen" (list $clients "127.0.0.1:6378") "admin" (dict "listen" "0.0.0.0:9379")) -}}
 
+{{- /* The proxy's own default follows the node's cores. Without a request, Kubernetes requests the limit. */ -}}
+{{- if not (hasKey $config "worker_threads") -}}
+  {{- $cpu := ((.Values.resources).requests).cpu | default ((.Values.resources).limits).cpu | default 1 | toString -}}
+  {{- $cores := divf (trimSuffix "m" $cpu) (ternary 1000 1 (hasSuffix "m" $cpu)) -}}
+  {{- $_ := set $config "worker_threads" (ceil $cores | int | max 1 | min 256) -}}
+{{- end -}}
+
 {{- if .Values.auth.secretName -}}
   {{- if or ($config.auth).password ($config.auth).password_file -}}
     {{- fail "config.auth has a password, and auth.secretName names another: remove the first, or set the second to \"\"" -}}
