@@ -3,6 +3,11 @@
 //! Commands that are sent while replies are processed are batched into one write per connection and loop iteration.
 //! Each connection keeps a FIFO of the requests that await a reply.
 
+#[cfg(target_os = "linux")]
+mod epoll;
+#[cfg(not(target_os = "linux"))]
+mod poll;
+
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -13,23 +18,16 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
-use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::io::Errno;
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
 
+#[cfg(target_os = "linux")]
+use self::epoll::Poller;
+#[cfg(not(target_os = "linux"))]
+use self::poll::Poller;
 use crate::wire::{Reply, put_bulk, put_command};
-
-/// Maximum number of ready connections that are handled per iteration of the event loop. Requests are written only
-/// between iterations, so a larger batch would delay the first connection's next request.
-const BATCH_SIZE: usize = 64;
 
 /// The buffer space that is reserved for one read from a socket, in bytes.
 const READ_BYTES: usize = 64 * 1024;
-
-/// The epoll key of the timer.
-const TICK: u64 = u64::MAX;
 
 /// A tag that the load generator stores with each request and gets back with its reply. It names the simulated client
 /// and the step of its operation, since a reply may arrive after the client has moved on.
@@ -42,17 +40,23 @@ pub struct RequestTag {
     pub step: u32,
 }
 
-/// The load generator's pipelined connections and their epoll event loop. A connection is addressed by its index, in
+/// The load generator's pipelined connections and their event loop. A connection is addressed by its index, in
 /// the order of opening.
 pub struct Lines {
-    epoll: OwnedFd,
-    clock: Option<OwnedFd>,
+    poller: Poller,
     all: Vec<Line>,
     /// The indices of the connections with pending output.
     unwritten: Vec<usize>,
-    /// The buffer for `epoll_wait` results, which is reused between iterations of the event loop.
+    /// The buffer for the poller's results, which is reused between iterations of the event loop.
     events: Vec<Event>,
     input: Vec<u8>,
+}
+
+/// A connection that is ready.
+struct Event {
+    line: usize,
+    is_readable: bool,
+    is_writable: bool,
 }
 
 struct Line {
@@ -61,7 +65,7 @@ struct Line {
     /// The received bytes of a reply that is not complete yet.
     partial_reply: Vec<u8>,
     output: Vec<u8>,
-    /// Whether the last write would have blocked; epoll reports when the socket is writable again.
+    /// Whether the last write would have blocked; the poller reports when the socket is writable again.
     is_blocked: bool,
     pending: VecDeque<RequestTag>,
 }
@@ -82,17 +86,15 @@ fn open(address: &str) -> io::Result<OwnedFd> {
 impl Lines {
     /// Connects to each of the addresses.
     pub fn connect<A: AsRef<str> + Display>(addresses: impl IntoIterator<Item = A>) -> Self {
-        let epoll = epoll::create(CreateFlags::CLOEXEC).expect("the system has epoll");
         let mut all = Vec::new();
         for address in addresses {
             let stream = open(address.as_ref());
             let stream = stream.unwrap_or_else(|error| panic!("cannot connect to {address}: {error}"));
-            epoll::add(&epoll, &stream, EventData::new_u64(all.len() as u64), EventFlags::IN).expect("a new socket");
             let (partial_reply, output, pending) = (Vec::new(), Vec::new(), VecDeque::new());
             all.push(Line { stream, partial_reply, output, is_blocked: false, pending });
         }
-        let (events, input) = (Vec::with_capacity(BATCH_SIZE), Vec::with_capacity(2 * READ_BYTES));
-        Self { epoll, clock: None, all, unwritten: Vec::new(), events, input }
+        let (events, input) = (Vec::new(), Vec::with_capacity(2 * READ_BYTES));
+        Self { poller: Poller::new(&all), all, unwritten: Vec::new(), events, input }
     }
 
     /// Returns the number of connections.
@@ -134,15 +136,9 @@ impl Lines {
         output
     }
 
-    /// Starts a timerfd that wakes the event loop every `interval`, since epoll timeouts have only millisecond
-    /// resolution.
+    /// Starts a timer that wakes the event loop every `interval`.
     pub fn tick(&mut self, interval: Duration) {
-        let clock = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC).expect("the system has timers");
-        let interval = Timespec::try_from(interval).expect("the duration fits in a timespec");
-        let timer = Itimerspec { it_interval: interval, it_value: interval };
-        timerfd_settime(&clock, TimerfdTimerFlags::empty(), &timer).expect("a new timer");
-        epoll::add(&self.epoll, &clock, EventData::new_u64(TICK), EventFlags::IN).expect("a new timer");
-        self.clock = Some(clock);
+        self.poller.tick(interval);
     }
 
     /// Runs one iteration of the event loop: writes pending output, waits up to `max_wait` for input, and passes each
@@ -153,37 +149,22 @@ impl Lines {
             self.write(line);
         }
         self.unwritten = unwritten;
-        let max_wait = Timespec::try_from(max_wait).expect("the duration fits in a timespec");
         let mut events = mem::take(&mut self.events);
-        match epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&max_wait)) {
-            Ok(_) | Err(Errno::INTR) => {}
+        match self.poller.wait(&self.all, max_wait, &mut events) {
+            Ok(()) | Err(Errno::INTR) => {}
             Err(error) => panic!("cannot wait for replies: {error}"),
         }
-        let mut is_ready = false;
+        let is_ready = !events.is_empty();
         for event in events.drain(..) {
-            if event.data.u64() == TICK {
-                self.drain_timer();
-                continue;
+            if event.is_writable {
+                self.write(event.line);
             }
-            is_ready = true;
-            let line = usize::try_from(event.data.u64()).expect("a connection index");
-            let flags = event.flags;
-            if flags.contains(EventFlags::OUT) {
-                self.write(line);
-            }
-            if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) {
-                self.read(line, &mut take);
+            if event.is_readable {
+                self.read(event.line, &mut take);
             }
         }
         self.events = events;
         is_ready
-    }
-
-    /// Reads the timer's expirations, so that it fires again.
-    fn drain_timer(&self) {
-        if let Some(clock) = &self.clock {
-            rustix::io::read(clock, &mut [0; 8]).expect("the timer has fired");
-        }
     }
 
     fn write(&mut self, number: usize) {
@@ -200,9 +181,8 @@ impl Lines {
         line.output.drain(..written);
         if is_blocked != line.is_blocked {
             line.is_blocked = is_blocked;
-            let events = if is_blocked { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
-            let data = EventData::new_u64(number as u64);
-            epoll::modify(&self.epoll, &line.stream, data, events).expect("the socket is registered with epoll");
+            #[cfg(target_os = "linux")]
+            self.poller.update(number, line);
         }
     }
 

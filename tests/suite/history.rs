@@ -231,7 +231,7 @@ async fn locks_shows_who_holds_a_lock_and_since_when() {
     }
     // The job's grandparent is `run`.
     let job = format!(
-        "{PROXY} locks --json --via {}; echo \"$(uname -n):$(cut -d' ' -f4 /proc/$PPID/stat)/\"",
+        "{PROXY} locks --json --via {}; echo \"$(uname -n):$(ps -o ppid= -p $PPID | tr -d ' ')/\"",
         proxy.address()
     );
     let (_, shown) = subcommand(&proxy, &["run", "ran", "--", "sh", "-c", &job]).await;

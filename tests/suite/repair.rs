@@ -235,12 +235,12 @@ async fn one_disputed_key_blocks_only_itself() {
     let mut set = Set::start(Kind::any()).await;
     let tokens = [1, 2].map(|_| Token::sign(None, SystemEntropy.token_bytes()));
     for (server, token) in set.fleet[1..].iter().zip(&tokens) {
-        server.command(&[b"SET", &b"job"[..], token.as_bytes(), b"PX", TTL.as_bytes()]).await;
+        server.command(&[&b"SET"[..], &b"job"[..], token.as_bytes(), b"PX", TTL.as_bytes()]).await;
     }
     set.lose_data(0).await;
     assert_eq!(set.fleet[0].get("job").await.as_deref(), Some(KEY_BLOCKER));
     let proxy = &set.proxies[0];
-    let extension = proxy.command(&[b"REXTEND", &b"job"[..], tokens[0].as_bytes(), b"1000"]).await;
+    let extension = proxy.command(&[&b"REXTEND"[..], &b"job"[..], tokens[0].as_bytes(), b"1000"]).await;
     assert!(extension.is_error_with("NOQUORUM"), "either may be the holder: {extension:?}");
 
     let holders = set.holders().await;

@@ -20,7 +20,7 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use support::{Kind, Proxy, Value, eventually};
+use support::{Kind, Proxy, Value, eventually, lives};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::SignalKind;
 
@@ -101,11 +101,4 @@ fn signal(child: &Child, signal: Signal) {
 async fn written(file: &Path) -> String {
     eventually(async || file.metadata().is_ok_and(|file| file.len() > 0), file.display()).await;
     std::fs::read_to_string(file).expect("it exists")
-}
-
-/// Returns whether the process with this PID exists, and has a thread that has not exited.
-fn lives(process: &str) -> bool {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", process.trim())).into_iter().flatten().flatten();
-    let mut stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
-    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
 }

@@ -51,7 +51,7 @@ pub fn measure(front: &Front, plan: &Plan) -> Section {
 pub fn beside_a_slow_reader(front: &Front, plan: &Plan) -> Section {
     const OTHERS: usize = 1_000;
     const ALONE: &str = "proxy, sharing";
-    front.wait(front.upstream.command(&[b"SET", LONG_VALUE, &vec![b'x'; LONG_BYTES][..]]));
+    front.wait(front.upstream.command(&[&b"SET"[..], LONG_VALUE, &vec![b'x'; LONG_BYTES][..]]));
     let described = |by| Series::new("slow reader", by, OTHERS);
     let entrants = vec![
         (described(ALONE), None),

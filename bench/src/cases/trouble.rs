@@ -126,7 +126,7 @@ impl Setup {
         parts.settings.push(("upstream".to_owned(), upstream.address()));
         let stand = Stand::start(&parts);
         let mut operator = stand.wait(upstream.connect());
-        let set = stand.wait(operator.call(&[b"SET", LONG_VALUE, &vec![b'x'; LONG_BYTES][..]]));
+        let set = stand.wait(operator.call(&[&b"SET"[..], LONG_VALUE, &vec![b'x'; LONG_BYTES][..]]));
         assert_eq!(set, Value::ok(), "the long value");
         Self { stand, upstream, operator }
     }

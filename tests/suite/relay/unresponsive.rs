@@ -1,18 +1,11 @@
 //! The proxy never waits indefinitely, neither for a client that is gone nor for an upstream that does not reply as
 //! expected.
 
-use std::fs;
-
 use support::{ByteClient, Feature, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::{Front, LONG, PROXY, granted, pipeline, sharing};
-
-/// Returns the number of file descriptors that the proxy has open.
-fn descriptors(proxy: &Proxy) -> usize {
-    fs::read_dir(format!("/proc/{}/fd", proxy.id())).expect("the proxy runs").count()
-}
 
 /// How a test client ends its TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +19,7 @@ async fn leaves_nothing_behind(front: &Front, sent: &[u8], disconnect: Disconnec
     // The connection that queries the counter counts as one.
     eventually(async || front.proxy.counter("connected_clients").await == 1, "the harness' connections to be closed")
         .await;
-    let before = descriptors(&front.proxy);
+    let before = front.proxy.footprint().descriptors;
     let mut clients = Vec::new();
     for _ in 0..20 {
         let mut client = ByteClient::connect(front.proxy.address()).await;
@@ -36,11 +29,11 @@ async fn leaves_nothing_behind(front: &Front, sent: &[u8], disconnect: Disconnec
     // Two per client: its own connection and, unless shared, one to the upstream. The threshold is lower because the
     // connection that queried the counter may have closed since.
     let taken = if sharing() { 15 } else { 30 };
-    eventually(async || descriptors(&front.proxy) >= before + taken, "the proxy to have taken them in").await;
+    eventually(async || front.proxy.footprint().descriptors >= before + taken, "the proxy to have taken them in").await;
     for client in clients {
         if disconnect == Disconnect::Reset { client.reset() } else { drop(client) }
     }
-    let gone = async || descriptors(&front.proxy) <= before + 5;
+    let gone = async || front.proxy.footprint().descriptors <= before + 5;
     eventually(gone, format_args!("connections to be closed after {:?}", sent.escape_ascii().to_string())).await;
 }
 

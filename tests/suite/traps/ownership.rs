@@ -263,16 +263,16 @@ async fn two_names_never_conflict() {
             .collect();
         let mut locks = Vec::new();
         for name in &names {
-            locks.push(granted(&client.call(&[b"RLOCK", &name[..], b"30000"]).await));
+            locks.push(granted(&client.call(&[&b"RLOCK"[..], &name[..], b"30000"]).await));
         }
         rig.settled().await;
         for (name, lock) in names.iter().zip(&locks) {
             let shown = name.escape_ascii();
             assert!(rig.fleet.get(name).await.iter().all(|value| value.as_ref() == Some(&lock.token)), "{shown}");
-            assert_eq!(client.call(&[b"RLOCK", &name[..], b"30000"]).await, Value::NullArray, "{shown}");
+            assert_eq!(client.call(&[&b"RLOCK"[..], &name[..], b"30000"]).await, Value::NullArray, "{shown}");
         }
         for (name, lock) in names.iter().zip(&locks) {
-            let released = client.call(&[b"RUNLOCK", &name[..], lock.token.as_bytes()]).await;
+            let released = client.call(&[&b"RUNLOCK"[..], &name[..], lock.token.as_bytes()]).await;
             assert_eq!(released, Value::Integer(1), "{}", name.escape_ascii());
         }
     }

@@ -1,7 +1,8 @@
 //! Ports that lead to other ports with a fixed round-trip time.
 //!
 //! A [`Relay`](crate::Relay) uses tokio's timer, which rounds each delay up by as much as two milliseconds, and a thread for
-//! each port. Here one thread serves all ports with the kernel's timers. Bandwidth and buffering are unlimited.
+//! each port. Here one thread serves all ports with the kernel's timers, on Linux. Bandwidth and buffering are
+//! unlimited.
 
 #![expect(clippy::disallowed_methods, reason = "a bound would let one stalled connection delay the others")]
 
@@ -9,10 +10,6 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
-use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -88,7 +85,13 @@ async fn forward(mut source: OwnedReadHalf, mut destination: OwnedWriteHalf, lin
 }
 
 /// All chunks of a route have the same delay, so they are due in order.
+#[cfg(target_os = "linux")]
 async fn deliver(mut in_flight: UnboundedReceiver<Chunk>, delay: Duration) -> io::Result<()> {
+    use rustix::time::{
+        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+    };
+    use tokio::io::unix::AsyncFd;
+
     #[expect(deprecated, reason = "it is sound for an `OwnedFd`, and its successor is unsafe")]
     let timer = AsyncFd::new(timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?)?;
     while let Some(Chunk { sent, bytes, sink }) = in_flight.recv().await {
@@ -98,6 +101,16 @@ async fn deliver(mut in_flight: UnboundedReceiver<Chunk>, delay: Duration) -> io
             timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
             timer.readable().await?.clear_ready();
         }
+        // The receiver may have closed its connection.
+        let _ = sink.send(bytes);
+    }
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+async fn deliver(mut in_flight: UnboundedReceiver<Chunk>, delay: Duration) -> io::Result<()> {
+    while let Some(Chunk { sent, bytes, sink }) = in_flight.recv().await {
+        tokio::time::sleep_until((sent + delay).into()).await;
         // The receiver may have closed its connection.
         let _ = sink.send(bytes);
     }

@@ -5,6 +5,10 @@
 //! kills it when its parent dies. For the kernel, the parent is the *thread* that forked. A test's thread ends with the
 //! test, while a shared server must keep running, so all children are spawned by one thread that lives as long as the
 //! process.
+//!
+//! Other systems have neither `setpriv` nor `/proc`, and use [`portable`] instead.
+
+mod portable;
 
 use std::fs;
 use std::io::{self, BufRead, BufReader};
@@ -19,9 +23,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::waiting::{POLL_INTERVAL, TIMEOUT};
 use crate::wall_clock::clean_up_after;
 
-/// Returns a command that runs `program` and is killed by the kernel when the test process ends.
+/// Returns a command that runs `program` and is killed when the test process ends.
 pub(crate) fn command(program: &Path) -> Command {
     static SETPRIV: OnceLock<PathBuf> = OnceLock::new();
+    if portable::is_selected() {
+        return portable::command(program);
+    }
     let setpriv = SETPRIV.get_or_init(|| {
         on_path("setpriv").unwrap_or_else(|| panic!("setpriv (Debian: util-linux) is not on PATH: run `make setup`"))
     });
@@ -30,7 +37,7 @@ pub(crate) fn command(program: &Path) -> Command {
     command
 }
 
-/// The resource usage of a process, read from `/proc`.
+/// The resource usage of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Footprint {
     /// The process's resident memory, in bytes.
@@ -39,6 +46,17 @@ pub struct Footprint {
     pub descriptors: usize,
     /// User and system CPU time used so far, with a resolution of 10 ms.
     pub processor: Duration,
+}
+
+/// Returns whether the process with this ID exists, and has a thread that has not exited.
+pub fn lives(process: &str) -> bool {
+    let id: u32 = process.trim().parse().expect("a process id");
+    if portable::is_selected() {
+        return portable::state(id).is_some_and(|state| state != 'Z');
+    }
+    let threads = fs::read_dir(format!("/proc/{id}/task")).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
 }
 
 /// Searches PATH for `program`.
@@ -148,6 +166,9 @@ impl Process {
     /// port, while this one is about to fail to bind it.
     pub(crate) fn listens_on(&self, port: u16) -> bool {
         const LISTENING: &str = "0A";
+        if portable::is_selected() {
+            return portable::listens_on(self.id, port);
+        }
         // A process that has just ended has no descriptors to read.
         let Ok(descriptors) = fs::read_dir(format!("/proc/{}/fd", self.id)) else { return false };
         let inode = |target: PathBuf| Some(target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned());
@@ -168,6 +189,9 @@ impl Process {
 
     /// Returns the current resource usage; panics if the process has exited.
     pub(crate) fn footprint(&self) -> Footprint {
+        if portable::is_selected() {
+            return portable::footprint(self.id).unwrap_or_else(|| panic!("{} has ended", self.name));
+        }
         let gone = |error| panic!("{} cannot be measured: {error}", self.name);
         let status = fs::read_to_string(format!("/proc/{}/status", self.id)).unwrap_or_else(gone);
         let resident = status
@@ -184,9 +208,9 @@ impl Process {
         Footprint { resident_bytes: resident * 1024, descriptors, processor }
     }
 
-    /// Returns the one-letter process state from `/proc`, such as `T` for stopped, or `None` if it cannot be read.
+    /// Returns the one-letter process state, such as `T` for stopped, or `None` if it cannot be read.
     fn state(&self) -> Option<char> {
-        self.stat()?.chars().next()
+        if portable::is_selected() { portable::state(self.id) } else { self.stat()?.chars().next() }
     }
 
     /// Returns `/proc/<id>/stat` from the third field on. Splits at the last parenthesis, because the program name may

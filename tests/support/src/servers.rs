@@ -127,7 +127,7 @@ impl Server {
 
     /// Returns the string value of `key`, or `None` if it does not exist; panics if it has another type.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Option<String> {
-        match self.command(&[b"GET", key.as_ref()]).await {
+        match self.command(&[b"GET".as_slice(), key.as_ref()]).await {
             Value::NullBulk => None,
             value => Some(expect_no_error(value, "GET").text()),
         }
@@ -135,17 +135,17 @@ impl Server {
 
     /// Returns the PTTL of `key`: milliseconds, -1 if it has no expiry, or -2 if it does not exist.
     pub async fn pttl(&self, key: impl AsRef<[u8]>) -> i64 {
-        expect_no_error(self.command(&[b"PTTL", key.as_ref()]).await, "PTTL").integer()
+        expect_no_error(self.command(&[b"PTTL".as_slice(), key.as_ref()]).await, "PTTL").integer()
     }
 
     /// Returns whether `key` exists.
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> bool {
-        expect_no_error(self.command(&[b"EXISTS", key.as_ref()]).await, "EXISTS").integer() == 1
+        expect_no_error(self.command(&[b"EXISTS".as_slice(), key.as_ref()]).await, "EXISTS").integer() == 1
     }
 
     /// Deletes `key` and returns whether it existed.
     pub async fn del(&self, key: impl AsRef<[u8]>) -> bool {
-        expect_no_error(self.command(&[b"DEL", key.as_ref()]).await, "DEL").integer() == 1
+        expect_no_error(self.command(&[b"DEL".as_slice(), key.as_ref()]).await, "DEL").integer() == 1
     }
 
     /// Returns all lock records, which are all keys except the proxy's internal ones. `number` is the index of this

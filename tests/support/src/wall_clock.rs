@@ -84,7 +84,7 @@ fn libfaketime() -> PathBuf {
     let mut candidates = folders.iter().map(PathBuf::from).chain(architectures.map(|entry| entry.path()));
     candidates
         .find_map(|folder| Some(folder.join("faketime/libfaketimeMT.so.1")).filter(|file| file.is_file()))
-        .expect("libfaketime is installed: run `make setup`")
+        .expect("libfaketime is installed: run `make setup-linux`")
 }
 
 /// Removes libfaketime's shared memory files for the killed process with this id.

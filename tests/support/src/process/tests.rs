@@ -24,26 +24,42 @@ fn children_outlive_the_requesting_thread() {
     assert!(process.exit_status().is_none());
 }
 
+#[tokio::test]
+async fn children_die_with_the_process_that_started_them() {
+    for wrap in [command, portable::command] {
+        let mut child = wrap(Path::new("/bin/sh"));
+        child.args(["-c", "echo $$; exec sleep 1000"]);
+        // A shell plays the test process.
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", r#""$@" & wait"#, "sh"]).arg(child.get_program()).args(child.get_args());
+        let mut shell = shell.stdout(std::process::Stdio::piped()).spawn().expect("a shell can be started");
+        let mut id = String::new();
+        BufReader::new(shell.stdout.take().expect("it is piped")).read_line(&mut id).expect("the child prints its id");
+        assert!(lives(&id));
+
+        shell.kill().expect("the shell exists");
+        shell.wait().expect("the shell has exited");
+        crate::eventually(async || !lives(&id), "the child to be killed").await;
+    }
+}
+
 #[test]
-fn children_die_with_the_process_that_started_them() {
-    // A shell plays the test process: it starts a child as `command` does, prints the child's PID and is killed.
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", "setpriv --pdeathsig KILL -- sleep 1000 & echo $!; wait"]).stdout(std::process::Stdio::piped());
-    let mut shell = shell.spawn().expect("a shell can be started");
-    let mut line = String::new();
-    let output = shell.stdout.take().expect("its output is piped");
-    io::BufRead::read_line(&mut io::BufReader::new(output), &mut line).expect("the shell prints an id");
-    let program = format!("/proc/{}/comm", line.trim());
-    let is_sleep = || fs::read_to_string(&program).is_ok_and(|name| name.trim() == "sleep");
-    let wait = |wanted: bool| {
-        let started = Instant::now();
-        while is_sleep() != wanted {
-            assert!(started.elapsed() < TIMEOUT, "gave up waiting for sleep to exist: {wanted}");
-            thread::sleep(Duration::from_millis(2));
-        }
-    };
-    wait(true);
-    shell.kill().expect("the shell exists");
-    shell.wait().expect("the shell has exited");
-    wait(false);
+fn ps_and_lsof_agree_with_proc() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("it is bound").port();
+    let mut sleep = command(Path::new("/bin/sleep"));
+    sleep.arg("1000").stdin(std::os::fd::OwnedFd::from(listener));
+    let process = Process::spawn("sleep", sleep);
+    process.pause();
+
+    assert_eq!(portable::state(process.id), Some('T'));
+    assert!(process.listens_on(port) && portable::listens_on(process.id, port));
+    assert!(!portable::listens_on(process.id, port - 1));
+    let footprint = portable::footprint(process.id).expect("it exists");
+    assert_eq!(footprint.descriptors, process.footprint().descriptors);
+    // The kernel's counters of pages are approximate.
+    assert!(footprint.resident_bytes.abs_diff(process.footprint().resident_bytes) < 1 << 20);
+
+    process.kill();
+    assert_eq!((portable::state(process.id), portable::footprint(process.id)), (None, None));
 }
