@@ -3,8 +3,8 @@
 # scripts/tools installs the tools that a target needs and the machine lacks: once per machine, at a pinned version,
 # into a cache directory outside the tree.
 
-SHELL := /bin/bash
-.SHELLFLAGS := -euo pipefail -c
+# macOS has make 3.81, which ignores .SHELLFLAGS, and bash 3.2.
+SHELL := /bin/bash -euo pipefail
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 
@@ -24,66 +24,97 @@ help: ## list the targets
 
 .PHONY: demo
 demo: ## try it: three local primaries and the proxy on 127.0.0.1:6379, until Ctrl-C
-	@scripts/tools any-server
+	@scripts/tools compilers any-server
 	@scripts/build $(CARGO) build --locked
 	@PATH="$$PATH:$(cached_tools)" $(CARGO) run --locked --quiet -- dev
 
 .PHONY: setup
-setup: ## install what the tests need: redis-server, valkey-server, redis-py, ioredis, libfaketime, iproute2, jq, prometheus, haproxy
-	@scripts/tools redis valkey python node faketime ip jq prometheus haproxy
+setup: ## install what `test` needs, without root: redis-server, valkey-server, redis-py, ioredis, jq
+	@scripts/tools test
+
+.PHONY: setup-linux
+setup-linux: linux ## also what `test-linux` needs: libfaketime, iproute2, prometheus, haproxy, lsof
+	@scripts/tools test linux
+
+.PHONY: linux root
+linux:
+	@[ "$$(uname -s)" = Linux ] || { echo "make $(MAKECMDGOALS) needs Linux; make test runs here" >&2; exit 1; }
+root: linux
+	@[ "$$(id -u)" = 0 ] || { echo "make $(MAKECMDGOALS) needs root; make test test-long worlds does not" >&2; exit 1; }
 
 .PHONY: clippy
 clippy: ## check the formatting, and run clippy
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
+cross := scripts/cross aarch64-apple-darwin aarch64-unknown-linux-gnu
+
+.PHONY: cross
+cross: ## run clippy on the workspace and its tests for macOS and for Linux on ARM (12 min cold)
+	@scripts/tools cross
+	$(cross)
+
 # `test` and `check` share one build, of these packages. `test-long` has what they leave out.
 quick := $(CARGO) test --locked --no-fail-fast --workspace $(addprefix --exclude ,bench interop model torture)
 optimized := $(CARGO) test --locked --no-fail-fast --workspace --profile optimized
 long := $(shell grep '^[a-z]' tests/long.txt)
+linux := $(shell grep '^[a-z]' tests/linux.txt)
+portable := $(linux:%=--skip %)
+# A user's limit is often 256 or 1,024, too few for concurrent tests.
+more_descriptors := ulimit -Sn hard
 few_worlds := REDLOCK_SEEDS=10
 # Their unit tests are not worth an optimized build.
 light := $(addprefix redlock-,adopt locks metrics net proxy resp) fuzzed support
 
 .PHONY: check
 check: clippy ## the inner loop, without servers: `clippy`, unit tests, the fuzz corpus, a few simulated worlds
-	@$(few_worlds) $(quick) --exclude support --lib --test simulation -- --skip on_real_servers $(long:%=--skip %)
+	@$(few_worlds) $(quick) --exclude support --lib --test simulation -- --skip on_real_servers $(long:%=--skip %) $(portable)
 
 .PHONY: test
 # Most tests wait for servers and use little CPU.
 test: export RUST_TEST_THREADS ?= 12
 test: setup ## unit tests, the simulation, and every feature on real servers (7 min cold); ONLY="name name" selects tests
-	@$(test_environment) $(few_worlds) $(quick) --tests -- $(if $(ONLY),--exact $(ONLY),$(long:%=--skip %))
+	@$(more_descriptors); $(test_environment) $(few_worlds) $(quick) --tests -- $(if $(ONLY),--exact $(ONLY),$(long:%=--skip %) $(portable))
 
 .PHONY: test-long
 test-long: export RUST_TEST_THREADS ?= 8
-test-long: setup
-	@status=0; export $(test_environment); \
-	$(quick) --exclude redlock-core --exclude redlock-proxy-client --lib -- $(long) || status=1; \
+test-long: setup ## the long tests and the models, optimized
+	@status=0; $(more_descriptors); export $(test_environment); \
+	$(quick) --exclude redlock-core --exclude redlock-proxy-client --lib -- $(long) $(portable) || status=1; \
 	$(optimized) $(light:%=--exclude %) --tests -- --skip random_worlds || status=1; \
 	$(optimized) --doc || status=1; \
-	$(optimized) --test suite -- $(long) || status=1; \
-	REDLOCK_SHARING=1 $(optimized) --test suite -- relay:: || status=1; \
+	$(optimized) --test suite -- $(long) $(portable) || status=1; \
+	REDLOCK_SHARING=1 $(optimized) --test suite -- relay:: $(portable) || status=1; \
+	exit $$status
+
+.PHONY: test-linux
+test-linux: export RUST_TEST_THREADS ?= 8
+test-linux: root setup-linux ## the tests that need root, namespaces, Linux or its packages: tests/linux.txt
+	@status=0; $(more_descriptors); export $(test_environment); \
+	$(quick) --lib -- $(linux) || status=1; \
+	$(optimized) --test suite -- $(linux) || status=1; \
+	REDLOCK_SHARING=1 $(optimized) --test suite -- $(filter relay::%,$(linux)) || status=1; \
 	exit $$status
 
 .PHONY: worlds
 worlds: ## 1,000 random simulated worlds, or REDLOCK_SEEDS= (5 min, once built)
 	$(optimized) --test simulation -- random_worlds
 
-# What `test-long`, `worlds` and `fuzz` need, for CI to build while other tests wait for their servers.
+# What `test-long`, `worlds`, `fuzz` and `cross` need, for CI to build while other tests wait for their servers.
 .PHONY: build-long
 build-long:
 	$(optimized) $(light:%=--exclude %) --tests --no-run
 	$(optimized) --test suite --no-run
 	scripts/fuzz 0
+	$(cross)
 
 .PHONY: test-all
-test-all: test test-long worlds ## `test`, then the long tests, all simulated worlds and the models, optimized (27 min cold)
+test-all: root test test-long test-linux worlds ## `test`, `test-long`, `test-linux` and `worlds` (needs root; 27 min cold)
 
 # The Rust example calls cargo, which would inherit the variables of `cargo run`. Since ring's build script watches
 # those, ring and all its dependents would be rebuilt, and then once more by the next build.
 .PHONY: interop
-interop: setup ## clients, Redlock libraries and examples in their languages, then `outage`; ONLY=name selects some (15 min)
+interop: linux setup ## clients, Redlock libraries and examples in their languages, then `outage`; ONLY=name selects some (15 min)
 	@scripts/tools interop
 	$(CARGO) build --locked --bin redlock-proxy
 	$(CARGO) build --locked --package interop --bin interop
@@ -91,7 +122,7 @@ interop: setup ## clients, Redlock libraries and examples in their languages, th
 	$(if $(ONLY)$(NO_OUTAGE),,$(test_environment) $(CARGO) run --locked --package interop --bin outage)
 
 .PHONY: conformance
-conformance: setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (9 min)
+conformance: linux setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (9 min)
 	@scripts/tools interop
 	$(CARGO) build --locked --bin redlock-proxy --example holder --example driver
 	former=$$(scripts/former) && $(test_environment) REDLOCK_FORMER=$$former $(CARGO) run --locked --package interop --bin conformance -- $(ONLY)
@@ -118,13 +149,13 @@ upgrade: ## the upgrade tests against each earlier release, built from its commi
 
 # That suite includes the long tests, which need the optimized binary of `test-long`.
 .PHONY: compatibility
-compatibility: setup ## the previous release's own tests and packages against this build (30 min cold); ONLY=suite|packages
+compatibility: root setup-linux ## the previous release's own tests and packages against this build (30 min cold); ONLY=suite|packages
 	@scripts/tools interop
 	$(optimized) --test suite --no-run
 	$(test_environment) scripts/compatibility "$${CARGO_TARGET_DIR:-target}/optimized/redlock-proxy" $(ONLY)
 
 .PHONY: torture
-torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, FORMER=, SET=key=value
+torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, FORMER=, SET=key=value
 	@scripts/tools redis valkey faketime python node go java
 	$(CARGO) build --locked --example driver
 	$(CARGO) build --locked --release --bin redlock-proxy
@@ -133,21 +164,21 @@ torture: ## random fault injection under load for MINUTES=30; SEED=, SERVER=valk
 	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(SET:%=--set %)
 
 .PHONY: bench
-bench: ## benchmark locks and the relay against baselines, Redlock libraries and etcd (45 min); QUICK=1 is a smoke test (3 min)
+bench: linux ## benchmark locks and the relay against baselines, Redlock libraries and etcd (45 min); QUICK=1 is a smoke test (3 min)
 	@scripts/tools redis valkey node go java etcd strace valgrind
 	$(test_environment) $(CARGO) run --locked --release --package bench -- \
 	  $(if $(QUICK),--rounds 1 --seconds 0.3 --failures 1 --print-only)
 
 .PHONY: dist
 dist: static_target = $(shell uname -m)-unknown-linux-musl
-dist: ## a .deb, and an archive with a static binary for any Linux, in target/dist (14 min)
+dist: linux ## a .deb, and an archive with a static binary for any Linux, in target/dist (14 min)
 	@scripts/tools musl cargo-deb
 	$(CARGO) build --locked --release --bin redlock-proxy
 	TARGET_CC=musl-gcc $(CARGO) build --locked --release --target $(static_target) --bin redlock-proxy
 	scripts/dist "$${CARGO_TARGET_DIR:-target}/release/redlock-proxy" "$${CARGO_TARGET_DIR:-target}/$(static_target)/release/redlock-proxy"
 
 .PHONY: package
-package: ## test the .deb in a clean Debian, and the archive in an empty root: of the debug build, or with DIST=1 those of `dist` (needs root)
+package: root ## test the .deb in a clean Debian, and the archive in an empty root: of the debug build, or with DIST=1 those of `dist` (needs root)
 	@scripts/tools redis ip dnsmasq cargo-deb clean-root
 ifndef DIST
 	$(CARGO) build --locked --bin redlock-proxy
@@ -157,7 +188,7 @@ endif
 	scripts/try-archive $(if $(DIST),,--with-libraries)
 
 .PHONY: chart
-chart: ## render and validate the Helm chart, and run its pods and the sidecar's as local processes (needs root)
+chart: root ## render and validate the Helm chart, and run its pods and the sidecar's as local processes (needs root)
 	@scripts/tools redis ip linters helm
 	$(CARGO) build --locked --bin redlock-proxy
 	$(test_environment) unshare --net --mount --pid --fork --kill-child --mount-proc \
@@ -168,6 +199,11 @@ doc: ## build the API documentation; warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 	@scripts/tools java
 	$(maven) javadoc:javadoc
+
+.PHONY: book
+book: ## render the manual with mdBook, and check its links
+	@scripts/tools mdbook
+	scripts/book
 
 .PHONY: deny
 deny: ## check licences, banned and duplicate crates, and sources; works offline once cargo-deny is installed
@@ -188,7 +224,7 @@ lint: ## lint the Java package, the Lua scripts, the Dockerfile, the workflows, 
 	$(REDLOCK_CACHE)/linters/bin/kubernetes-validate --strict --quiet deploy/kubernetes/*.yaml
 
 .PHONY: ci
-ci: ## everything that CI runs, with a timeout for each step
+ci: root ## everything that CI runs, with a timeout for each step
 	@.ci/steps
 
 .PHONY: fmt

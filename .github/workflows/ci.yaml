@@ -12,43 +12,25 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: true
 
-jobs:
-  all:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    container:
-      image: rust:1.95.0-bookworm
-      # The tests create namespaces, and expect orphans to be reaped.
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v5
-        # The upgrade tests build earlier releases from their commits.
-        with: {persist-credentials: false, fetch-depth: 0}
-      - uses: actions/setup-go@v6
-        with: {go-version: "1.26", cache: false}
-      - uses: actions/setup-node@v5
-        with: {node-version: 20}
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: rustup component add clippy rustfmt
-      - run: .ci/run
+env:
+  RUSTUP_TOOLCHAIN: 1.95.0
+  CARGO_INCREMENTAL: 0
 
-  dragonfly:
+# These run as an ordinary user. nightly.yaml has the rest.
+jobs:
+  make:
     strategy:
       fail-fast: false
       matrix:
-        threads: [1, 4]
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
+        runner: [ubuntu-24.04, macos-15]
+        target: [clippy, test, worlds]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      # The tests start, pause and kill their own servers, so they need the program and not a container.
-      - name: Copy Dragonfly out of its official image
-        run: |
-          container=$(docker create docker.dragonflydb.io/dragonflydb/dragonfly:v1.40.1)
-          docker cp "$container:/usr/local/bin/dragonfly" "$RUNNER_TEMP/dragonfly"
-      - run: >-
-          docker run --rm --privileged --init --volume "$PWD:/source" --workdir /source
-          --volume "$RUNNER_TEMP/dragonfly:/opt/dragonfly" --env REDLOCK_TEST_SERVER=/opt/dragonfly
-          --env REDLOCK_TEST_SERVER_ARGUMENTS="--proactor_threads=${{ matrix.threads }} --maxmemory=1280mb"
-          rust:1.95.0-bookworm make test-all
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.target == 'test'
+        with: {init-shell: none}
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt --no-self-update
+      - run: make ${{ matrix.target }}

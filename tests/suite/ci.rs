@@ -86,3 +86,32 @@ fn only_the_archive_is_built_with_musl() {
     let image = std::fs::read_to_string(format!("{root}/Dockerfile")).expect("it exists");
     assert!(image.lines().all(|line| line.starts_with('#') || !line.contains("musl")), "{image}");
 }
+
+/// Runs `scripts/tools` as an ordinary user on ARM, whose machine has the package manager `manager` and none of the
+/// `tools`. Returns its messages.
+fn advice(manager: &str, tools: &[&str]) -> String {
+    let folder = tempfile::tempdir().expect("a folder");
+    // Functions take precedence over programs, wherever those are installed.
+    let machine = r#"command() { [ "$2" = "$MANAGER" ]; }; id() { echo 1000; }; uname() { echo aarch64; }
+                     python3() { false; }; . "$0""#;
+    let mut shell = Command::new("bash");
+    shell.args(["-c", machine, concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/tools")]).args(tools);
+    let output = shell.env("MANAGER", manager).env("REDLOCK_CACHE", folder.path()).output().expect("bash runs");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn a_user_without_root_gets_one_list_of_missing_tools() {
+    let tools = ["redis", "python", "node", "jq", "ip"];
+    for (manager, tools, line) in [
+        ("apt-get", &["any-server"][..], "run: apt-get install redis-server\n"),
+        ("apt-get", &tools, "run: apt-get install redis-server python3 python3-venv jq iproute2\n"),
+        ("dnf", &tools, "run: dnf install redis python3 jq iproute\n"),
+        ("dnf", &tools, "It provides: redis-server python3 jq\n"),
+        ("another", &tools, "missing: redis-server python3 jq ip\n"),
+    ] {
+        let advice = advice(manager, tools);
+        assert!(advice.contains(line), "{advice}");
+    }
+}

@@ -86,7 +86,7 @@ async fn prometheus(folder: &Path, address: &str) -> Listening {
     let program = std::env::split_paths(&std::env::var_os("PATH").expect("a path"))
         .map(|folder| folder.join("prometheus"))
         .find(|file| file.is_file())
-        .expect("prometheus is not on PATH: run `make setup`");
+        .expect("prometheus is not on PATH: run `make setup-linux`");
     let (config, storage) = (config.display().to_string(), folder.join("data").display().to_string());
     Listening::start(&program, |port| {
         vec![

@@ -93,7 +93,7 @@ async fn balance([first, second]: &[Proxy; 2]) -> (u16, Child) {
     let mut command = Command::new("haproxy");
     command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default()));
     command.args(["-db", "-f"]).arg(file.path()).stdout(Stdio::null()).stderr(Stdio::null());
-    let haproxy = command.kill_on_drop(true).spawn().expect("`make setup` installs haproxy");
+    let haproxy = command.kill_on_drop(true).spawn().expect("`make interop` installs haproxy");
     eventually(async || ByteClient::try_connect(format!("127.0.0.1:{port}")).await.is_ok(), "HAProxy to start").await;
     (port, haproxy)
 }

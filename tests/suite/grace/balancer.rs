@@ -24,7 +24,7 @@ async fn holders_reach_the_proxy_through_haproxy() {
     let path = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
     let mut haproxy = Command::new("haproxy");
     haproxy.env("PATH", path).args(["-db", "-f"]).arg(file.path()).stdout(Stdio::null()).stderr(Stdio::null());
-    let _haproxy = haproxy.kill_on_drop(true).spawn().expect("`make setup` installs haproxy");
+    let _haproxy = haproxy.kill_on_drop(true).spawn().expect("`make setup-linux` installs haproxy");
     let is_served = async || {
         let Ok(mut client) = ByteClient::try_connect(&address).await else { return false };
         client.try_send_raw("PING\r\n").await.is_ok() && client.try_read_reply().await.is_ok()

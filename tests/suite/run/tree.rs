@@ -240,13 +240,8 @@ fn log(tools: &Tools) -> String {
 /// Returns the PID of the keeper of `redlock-proxy run`.
 pub(super) fn keeper(run: &Child) -> String {
     let parent = run.id().expect("it runs").to_string();
-    let processes = fs::read_dir("/proc").expect("it is mounted").flatten();
-    let mut ids = processes.filter_map(|process| process.file_name().into_string().ok());
-    let is_keeper = |id: &String| {
-        let read = |name: &str| fs::read_to_string(format!("/proc/{id}/{name}")).unwrap_or_default();
-        read("cmdline").contains("keep-lock") && read("status").contains(&format!("PPid:\t{parent}\n"))
-    };
-    ids.find(is_keeper).expect("it has one")
+    let found = std::process::Command::new("pgrep").args(["-P", &parent, "-f", "keep-lock"]).output();
+    String::from_utf8_lossy(&found.expect("pgrep runs").stdout).lines().next().expect("it has one").to_owned()
 }
 
 pub(super) fn kill(process: &str, signal: Signal) {
@@ -297,10 +292,7 @@ async fn process_that_cannot_be_killed_is_reported() {
     let mut first = Command::new("setpriv");
     first.args(["--bounding-set", "-kill", "--inh-caps", "-kill", "--", PROXY]).args(options).arg(tools.file("tool"));
     first.env("REDLOCK_PROXY_URL", rig.proxy.address()).stdin(Stdio::null()).stderr(Stdio::piped());
-    if !rustix::process::geteuid().is_root() {
-        // Only root can start a process as another user.
-        return;
-    }
+    assert!(rustix::process::geteuid().is_root(), "only root can start a process as another user");
     let mut first = first.kill_on_drop(true).spawn().expect("setpriv (util-linux)");
     let process = tools.wait_for("begun", 1).await.remove(0);
     for server in rig.fleet.iter() {
