@@ -100,12 +100,11 @@ test-linux: root setup-linux ## the tests that need root, namespaces, Linux or i
 worlds: ## 1,000 random simulated worlds, or REDLOCK_SEEDS= (5 min, once built)
 	$(optimized) --test simulation -- random_worlds
 
-# What `test-long`, `worlds`, `fuzz` and `cross` need, for CI to build while other tests wait for their servers.
+# What `test-long`, `worlds` and `cross` need, for CI to build while other tests wait for their servers.
 .PHONY: build-long
 build-long:
 	$(optimized) $(light:%=--exclude %) --tests --no-run
 	$(optimized) --test suite --no-run
-	scripts/fuzz 0
 	$(cross)
 
 .PHONY: test-all
@@ -155,13 +154,13 @@ compatibility: root setup-linux ## the previous release's own tests and packages
 	$(test_environment) scripts/compatibility "$${CARGO_TARGET_DIR:-target}/optimized/redlock-proxy" $(ONLY)
 
 .PHONY: torture
-torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, FORMER=, SET=key=value
+torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, LOAD=, FORMER=, SET=key=value
 	@scripts/tools redis valkey faketime python node go java
 	$(CARGO) build --locked --example driver
 	$(CARGO) build --locked --release --bin redlock-proxy
 	$(test_environment) $(CARGO) run --locked --release --package torture -- --minutes $(or $(MINUTES),30) \
 	  $(SEED:%=--seed %) $(SERVER:%=--server %) $(ONLY:%=--only %) $(FORMER:%=--former-proxy %) \
-	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(SET:%=--set %)
+	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(LOAD:%=--load %) $(SET:%=--set %)
 
 .PHONY: bench
 bench: linux ## benchmark locks and the relay against baselines, Redlock libraries and etcd (45 min); QUICK=1 is a smoke test (3 min)

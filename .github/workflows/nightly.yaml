@@ -1,4 +1,4 @@
-# All of `.ci/run`, and the tests on Dragonfly. Both need root.
+# All of `.ci/run`, the fuzzer, and the tests on Dragonfly. Both jobs need root.
 name: nightly
 
 on:
@@ -30,6 +30,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
+      - run: make fuzz SECONDS=60
 
   dragonfly:
     strategy:
