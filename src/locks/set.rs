@@ -559,5 +559,5 @@ async fn run_together(futures: Vec<impl Future<Output = ()>>) {
     // The set yields whenever it has polled all its futures, which makes tokio wake an idle worker. Links are usually
     // ready together, so it gets one more future, which never is.
     set.push(Either::Right(pending()));
-    set.take(count).collect().await
+    set.take(count).collect::<()>().await;
 }

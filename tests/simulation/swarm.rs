@@ -97,6 +97,17 @@ fn random_worlds_keep_every_guarantee() {
 }
 
 #[test]
+fn worlds_with_rare_interleavings_keep_every_guarantee() {
+    for (seed, interleaving) in [
+        (70_989, "a rival completes a release whose votes a raise of max_ttl_ms has voided"),
+        (71_202, "a release overtakes the repair that a rival's confirmation has started"),
+        (71_802, "a cut-off proxy lists a waiter whose owner has been served since"),
+    ] {
+        assert!(verdict(seed).violations.is_empty(), "{interleaving}");
+    }
+}
+
+#[test]
 fn one_seed_gives_one_history() {
     let history = |seed| history::record(|| run(&generate(seed))).1;
     for seed in seeds(30) {

@@ -613,6 +613,8 @@ fn record_departure<W, E: Clone>(
     now: Moment,
 ) -> Option<Departure> {
     let Listed { owner, arrival, .. } = waiter.rank.listed;
+    // A grant also uses up the places of the owner's abandoned requests, of which a cut-off proxy may tell only later.
+    let arrival = if kept_for.is_zero() { arrival.max(waiter.arrival) } else { arrival };
     let departure = Departure { owner: owner?, arrival, kept_for };
     for name in waiter.names.iter() {
         if let Some(remote) = lines.get_mut(name).and_then(|line| line.remote.as_mut()) {

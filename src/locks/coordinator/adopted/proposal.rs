@@ -64,6 +64,8 @@ impl Proposed {
 enum Unaccepted {
     /// See [`is_split`].
     Split(NoQuorum),
+    /// A change of the members voided the first votes, and the write failed when it was repeated.
+    Voided(NoQuorum),
     NoQuorum(NoQuorum),
 }
 
@@ -210,10 +212,21 @@ impl Coordinator {
                     }
                     Ok(None) => Proposed::Lost,
                     Err(Unaccepted::Split(_)) => self.finish_release(resource, record).await,
-                    Err(Unaccepted::NoQuorum(reason)) => Proposed::unknown(reason, record, None),
+                    // A rival has found the release on a quorum, and has deleted the records.
+                    Err(Unaccepted::Voided(_)) if Box::pin(self.has_ended(resource, &record)).await => {
+                        Proposed::Chosen(None)
+                    }
+                    Err(Unaccepted::Voided(reason) | Unaccepted::NoQuorum(reason)) => {
+                        Proposed::unknown(reason, record, None)
+                    }
                 }
             }
         })
+    }
+
+    async fn has_ended(&self, resource: &Resource, record: &AdoptedRecord) -> bool {
+        let read = self.read_key(resource).await;
+        read.with(|records| KeyState::rules_out(&records.inspect, read.quorum, record))
     }
 
     /// Completes a release that a quorum has promised, but that one of them has failed to accept.
@@ -241,7 +254,7 @@ impl Coordinator {
                 self.finish_renewal(resource, record, renewed_on, (window, expiry)).await
             }
             Ok(None) => Proposed::Lost,
-            Err(Unaccepted::Split(reason) | Unaccepted::NoQuorum(reason)) => {
+            Err(Unaccepted::Split(reason) | Unaccepted::Voided(reason) | Unaccepted::NoQuorum(reason)) => {
                 Proposed::unknown(reason, record, Some((window, expiry)))
             }
         }
@@ -373,7 +386,7 @@ impl Coordinator {
                 }
                 return Ok(Some(round));
             }
-            if std::mem::take(&mut is_first) && round.with(|votes| votes.applied.is_empty()) {
+            if is_first && round.with(|votes| votes.applied.is_empty()) {
                 self.await_rest(&round, give_up).await;
                 if round.with(|votes| votes.rejected.len()) == round.quorum.total() {
                     return Ok(None);
@@ -383,8 +396,13 @@ impl Coordinator {
             if !(reason.is_transient() && membership_backoff.pause().await) {
                 self.delete_leftovers(resource, record, sighting);
                 let is_split = round.with(|votes| is_split(votes.applied, votes.answered(), round.quorum));
-                return Err(if is_split { Unaccepted::Split(reason) } else { Unaccepted::NoQuorum(reason) });
+                return Err(match (is_split, is_first) {
+                    (true, _) => Unaccepted::Split(reason),
+                    (false, true) => Unaccepted::NoQuorum(reason),
+                    (false, false) => Unaccepted::Voided(reason),
+                });
             }
+            is_first = false;
         }
     }
 

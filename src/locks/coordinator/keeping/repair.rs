@@ -293,8 +293,10 @@ impl Repair {
                 written = written.union(confirmed);
                 copies.push(made);
                 // Until they are deleted, a failure would let a released lock's copies block it. Most locks that are
-                // renewed are held for long, and a whole primary may need them.
-                if !matches!(self.occasion, Occasion::Renewal) {
+                // renewed are held for long, and a whole primary may need them. But an adopted lock's confirmation counts
+                // as a renewal, and its release may follow at once.
+                let is_adopted = AdoptedRecord::of_token(&self.lock.token).is_some();
+                if is_adopted || !matches!(self.occasion, Occasion::Renewal) {
                     self.sweep(&copies).await;
                 }
             }
