@@ -151,7 +151,7 @@ fn script() -> (Vec<u8>, Vec<Value>) {
         (encode_command(&["RUNLOCK", &key, "nobody's"]), Value::Integer(0)),
         (
             encode_command(&["RLOCK", &key, "x"]),
-            Value::error(&with_usage("RLOCK", "ERR value is not an integer or out of range")),
+            Value::error(with_usage("RLOCK", "ERR value is not an integer or out of range")),
         ),
         (encode_command(&["ECHO", &long]), Value::bulk(&long)),
         (encode_command(&["REXTEND", &key, "t", "1000"]), Value::NullBulk),

@@ -75,7 +75,7 @@ async fn drain_refuses_new_locks_but_extends_and_releases() {
         assert_eq!(client.call(&["RLOCK", &key, "30000", "OWNER", "me"]).await, Value::error(REFUSAL));
         // Invalid commands still get their usual error.
         let mistake = client.call(&["RLOCK", &key, "x"]).await;
-        assert_eq!(mistake, Value::error(&with_usage("RLOCK", "ERR value is not an integer or out of range")));
+        assert_eq!(mistake, Value::error(with_usage("RLOCK", "ERR value is not an integer or out of range")));
         let info = client.call(&["INFO", "redlock"]).await.text();
         assert!(info.contains("\r\nready:0\r\n"), "{info}");
         assert!(client.call(&["REXTEND", &key, &lock.token, "40000"]).await.integer() > 0);

@@ -315,7 +315,7 @@ async fn commands_after_a_refused_lock_command_still_run() {
             .send_raw(pipeline(&[&["RLOCK", &job, LONG], &["INCR", &data], &["RLOCK", &job, "x"], &["INCR", &data]]))
             .await;
         let replies = client.read_replies(4).await;
-        let refusal = Value::error(&with_usage("RLOCK", "ERR value is not an integer or out of range"));
+        let refusal = Value::error(with_usage("RLOCK", "ERR value is not an integer or out of range"));
         assert_eq!(replies, [Value::NullArray, Value::Integer(1), refusal, Value::Integer(2)]);
     }
 }

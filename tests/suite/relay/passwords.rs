@@ -95,7 +95,7 @@ async fn checks_come_in_the_servers_own_order() {
         let arity = client.call(&["RLOCK", "k"]).await;
         assert_eq!(
             arity,
-            Value::error(&with_usage("RLOCK", "ERR wrong number of arguments for 'rlock' command")),
+            Value::error(with_usage("RLOCK", "ERR wrong number of arguments for 'rlock' command")),
             "{kind}"
         );
         may_not_lock(&mut client, kind, "NOAUTH").await;

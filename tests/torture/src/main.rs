@@ -148,6 +148,7 @@ fn setting(text: &str) -> Result<(String, String), String> {
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::parse();
+    let size = size_variable(&arguments);
     if matches!(arguments.only, Some(Only::Sentinel)) && arguments.settings.iter().all(|(key, _)| key != "refill") {
         // This adds locks of 20 s, which outlive several failovers only if each refill copies them.
         arguments.settings.push(("refill".to_owned(), "on".to_owned()));
@@ -183,11 +184,7 @@ fn main() -> ExitCode {
     let only = only + &topology.map(|topology| format!(" TOPOLOGY={}", topology.get_name())).unwrap_or_default();
     let minutes = arguments.minutes;
     let settings: Vec<String> = arguments.settings.iter().map(|(key, value)| format!(" SET={key}={value}")).collect();
-    let size = match arguments.only {
-        Some(Only::Crowd) => format!(" LOCKS={}", arguments.locks),
-        _ if arguments.load < 100 => format!(" LOAD={}", arguments.load),
-        _ => String::new(),
-    };
+
     let repeat = format!("make torture MINUTES={minutes} SEED={seed} SERVER={name}{only}{size}{}", settings.concat());
     println!("{repeat}");
     let setting = Setting {
@@ -304,4 +301,13 @@ fn first_line(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}"));
     String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or("unknown").to_owned()
+}
+
+/// Returns the variable of `make torture` that repeats the run's size.
+fn size_variable(arguments: &Arguments) -> String {
+    match arguments.only {
+        Some(Only::Crowd) => format!(" LOCKS={}", arguments.locks),
+        _ if arguments.load < 100 => format!(" LOAD={}", arguments.load),
+        _ => String::new(),
+    }
 }
