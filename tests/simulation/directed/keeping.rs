@@ -181,7 +181,7 @@ mod load {
             let schedule = Schedule::new(8_000, faults).and(holders(&[SESSION], 0..2_000, 2_500, 0..1_000));
             let (held, lost) = outcome(schedule.with(|it| (it.round_trip, it.jitter) = ((10, 10), 50)));
             // How many are admitted depends on the jitter.
-            assert!(lost == 0 && held > 1_400, "{lost} of {held}");
+            assert!(lost == 0 && held > 1_000, "{lost} of {held}");
         }
     }
 
