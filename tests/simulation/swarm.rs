@@ -102,6 +102,12 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (70_989, "a rival completes a release whose votes a raise of max_ttl_ms has voided"),
         (71_202, "a release overtakes the repair that a rival's confirmation has started"),
         (71_802, "a cut-off proxy lists a waiter whose owner has been served since"),
+        (73_638, "a dead proxy has left an owner's turn behind"),
+        (76_470, "a repair writes the previous token during a take-over"),
+        (79_344, "a granter of a take-over fails, and the third member has no record"),
+        (90_657, "an RMLOCK has one key, and waits for a silent member's vote on the other"),
+        (91_599, "a granter is removed, and the first reply to a read is that the key is free"),
+        (91_626, "a waiter meets a dead proxy's turn in two attempts"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -286,7 +286,8 @@ impl AcquireTally {
     pub fn follow_up(&mut self) -> Vec<(NodeId, Bytes)> {
         let mut remaining = Vec::new();
         for node in self.quorum.nodes() {
-            if !matches!(self.classes[node.index()], VoteClass::Granted | VoteClass::Held(_)) {
+            // Even if it had no such token: a repair may have written one since.
+            if self.classes[node.index()] != VoteClass::Granted {
                 remaining.extend(self.replaced.iter().map(|found| (node, found.clone())));
             }
         }

@@ -80,8 +80,8 @@ impl KeyState {
         }
         let most_tokens = tokens.iter().map(|one| tokens.iter().filter(|other| *other == one).count()).max();
         let blocked = replicas.iter().filter(|one| one.record.as_bytes() == KEY_BLOCKER.as_bytes()).count();
-        let missing = quorum.total() - inspect.answered().len() + blocked;
-        let is_free = most_tokens.unwrap_or(0).max(foreign.len()) + missing < quorum.needed()
+        let may_be_one_holders = most_tokens.unwrap_or(0).max(foreign.len()) + blocked;
+        let is_free = inspect.answered().len() >= may_be_one_holders + quorum.denying()
             && replicas.iter().all(|one| Self::rules_out(inspect, quorum, &one.record));
         is_free.then_some(Self::Free)
     }

@@ -22,9 +22,6 @@ const READ_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The usual round trip lags behind the end of a slow period. So the pace is at most this much above twice the last
 /// round's time, which still covers a distant member for which that round did not wait.
 const PACE_MARGIN: Duration = Duration::from_millis(60);
-/// An RMLOCK that fails on one key withdraws from the others within this time, which allows for a busy machine, and three
-/// round trips: one for its votes, one for its deletes, and one because its proxy may be further away than this one.
-const WITHDRAWAL: Duration = Duration::from_millis(100);
 /// This many RMLOCKs in a row count as holders, although none has lasted. Otherwise short holds would keep
 /// a request undecided. They cannot all be retries, because a refused request reads first.
 const UNPROVEN_HOLDERS: u8 = 8;
@@ -189,20 +186,14 @@ impl Race {
             self.backoff = self.backoff.map(|(split, parts)| (split, parts.min(HEAD_START + FIRST_SPREAD * PARTS)));
         }
         for ((history, found), holder) in self.keys.iter_mut().zip(&mut survey.keys).zip(&holders) {
-            let holder = holder.map(|holder| holder.id);
-            history.holder = holder.or(history.holder);
+            history.holder = holder.map(|holder| holder.id).or(history.holder);
             for (before, found) in history.rivals.iter_mut().zip(found) {
                 match found {
                     Found::Rival(rival) => {
                         before.take_if(|(id, _)| *id != rival.id);
                         let (_, since) = *before.get_or_insert((rival.id, survey.ended));
-                        let life = if holder == Some(rival.id) {
-                            WITHDRAWAL + 3 * survey.round_trip
-                        } else {
-                            // Its attempt may wait that long for a silent member, and then withdraws.
-                            PROMPT_REPLY + survey.round_trip
-                        };
-                        rival.is_lasting |= survey.began.since(since) >= life;
+                        // Its attempt may wait that long for a silent member, if only on another key, and then withdraws.
+                        rival.is_lasting |= survey.began.since(since) >= PROMPT_REPLY + survey.round_trip;
                     }
                     Found::Vacant => *before = None,
                     Found::Compatible | Found::Missing | Found::Pending => {}

@@ -53,6 +53,15 @@ fn a_restart_waits_for_the_removal_of_a_stray() {
 }
 
 #[test]
+fn a_restart_waits_for_a_new_lock_that_a_stray_has_kept_off_a_member() {
+    let stray = Call(C, "SET lock#0 0123456789012345678901234567890123456789 PX 60000");
+    for kind in [Kind::Plain, Kind::Shared, Kind::Adopted] {
+        let events = [alone(0, Freeze(P1, 0)), (1_500, stray.clone()), (2_500, Run(Client { kind, ..HOLDER }))];
+        expect(&routine(15_000, events), |world| world.storing_at(14_000) == ABC);
+    }
+}
+
+#[test]
 fn a_proxy_that_wakes_releases_no_later_grant() {
     let client = Client { kind: Kind::Adopted, reuses_value: true, ..HOLDER };
     for failure in [Freeze(P0, 1_800), Freeze(P0, 5_000), Pause(P0, 1_800), Pause(P0, 5_000), Isolate(P0, 1_800)] {

@@ -8,6 +8,7 @@ use redlock_locks::set::health::{Cause, Obstacle};
 
 use super::records::Record;
 use super::{Excuse, Key, Lock, Oracle, Reply};
+use crate::clients::{Ending, Kind};
 use crate::hosts::NONE;
 use crate::schedule::Ms;
 use crate::world::World;
@@ -118,7 +119,7 @@ impl World {
         })
     }
 
-    /// Whether `record` is left from an acquisition or a release that its proxy's failure has interrupted.
+    /// Whether `record` is left from an acquisition or a release that the failure of its proxy or client has interrupted.
     fn is_orphan(&self, lock: &Lock, record: &Record) -> bool {
         let grant = self.ledger.grant_of(&record.value).map(|id| &self.ledger.grants[id]);
         if let Some(grant) = grant.filter(|grant| grant.until > 0) {
@@ -130,7 +131,15 @@ impl World {
         let mut originals =
             lock.all_records().filter(|it| Token::grant_in(&it.value) == Token::grant_in(&record.value));
         originals.any(|it| {
-            it.writer.is_some_and(|by| self.processes[by.process].has_failed(it.from, it.until.min(it.from + DELAY)))
+            let Some(writer) = it.writer else { return false };
+            // Any other grant that its client does not get is withdrawn.
+            let is_undelivered_take_over = writer.step == "take_over"
+                && grant.is_some_and(|grant| {
+                    let client = self.ledger.requests[grant.request].client;
+                    client.ending == Ending::Undelivered && client.kind != Kind::Adopted
+                });
+            is_undelivered_take_over
+                || self.processes[writer.process].has_failed(it.from, it.until.min(it.from + DELAY))
         })
     }
 }

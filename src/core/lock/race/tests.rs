@@ -74,8 +74,8 @@ fn rmlock_counts_as_holder_with_all_keys_or_once_it_lasts() {
     assert_eq!(Race::default().attempt("AA. .AA", 0), RaceStep::Refuse);
     let mut race = Race::default();
     assert_eq!(race.attempt("AAA", 0), RaceStep::Read(R));
-    assert_eq!(race.read("AAA", 339), RaceStep::Read(R));
-    assert_eq!(race.read("AAA", 340), RaceStep::Refuse);
+    assert_eq!(race.read("AAA", 619), RaceStep::Read(R), "it may be waiting for a vote on its other key");
+    assert_eq!(race.read("AAA", 620), RaceStep::Refuse);
 }
 
 #[test]

@@ -11,6 +11,7 @@
 //! A lock may have about a thousand permits, and reading them must not delay other clients. They are therefore read in
 //! ranges, and full scans run for one client at a time.
 
+use std::iter::once;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::contest::Contest;
 use super::hints::hash_keys;
+use super::round::AcquireRound;
 use super::{Attempt, Decided};
 use crate::backoff::Backoff;
 use crate::coordinator::acquire::AttemptOptions;
@@ -28,8 +30,8 @@ use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum, Resources};
 use crate::limits::{NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_SCAN_PAUSE};
 use crate::lock::{
-    DeleteReason, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen, PermitsVote, Quorum, Resource,
-    Ttl,
+    AcquireVote, DeleteReason, Holder, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen,
+    PermitsVote, Quorum, Resource, Token, Ttl,
 };
 use crate::primary::{Count, Ticket, Voters, operation};
 
@@ -240,16 +242,35 @@ impl Coordinator {
             AcquireRequest { wait: request.wait, ..AcquireRequest::plain(request.resource().turn_of(owner), ttl) };
         let mut backoff = Backoff::new(OWNER_TURN_BACKOFF);
         let began = self.clock.now();
+        let mut first_round = None;
+
         loop {
-            match self.decide_late(self.start_attempt(&turn, AttemptOptions::default()), client).await {
+            let attempt = self.start_attempt(&turn, AttemptOptions::default());
+            let first_round = first_round.get_or_insert_with(|| Arc::clone(&attempt.key.round));
+            match self.decide_late(attempt, client).await {
                 Decided::Granted(attempt) => return Ok(Some(attempt)),
                 Decided::Held | Decided::Split(_) => {}
                 unsettled @ Decided::Unsettled(..) => return Err(unsettled),
             }
-            if client.has_left() || self.clock.now().since(began) > self.rules.node_timeout * 2 {
+            if client.has_left() {
+                return Ok(None);
+            }
+            if self.clock.now().since(began) > self.rules.node_timeout * 2 {
+                self.end_stale_turns(turn.resource(), first_round);
                 return Ok(None);
             }
             tokio::time::sleep(backoff.next_with_full_jitter(self.entropy.jitter())).await;
+        }
+    }
+
+    /// Deletes the turns that refused `round` a timeout ago, so that the owner's further attempts do not wait for them too.
+    fn end_stale_turns(&self, turn: &Resource, round: &AcquireRound) {
+        for node in round.quorum.nodes() {
+            if let Some(AcquireVote::Held(Holder::Value(record))) = round.vote(node)
+                && let Ok(token) = Token::of_record(record)
+            {
+                self.submit_releases(once(node), (turn, &token), DeleteReason::Requested, WakeWaiters::No);
+            }
         }
     }
 

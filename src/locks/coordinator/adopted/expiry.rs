@@ -239,7 +239,7 @@ impl Coordinator {
                 self.note_extension(lock.grant.resource().as_bytes(), record.as_bytes(), lock.confirmed());
                 continue;
             }
-            let is_gone = round.with(|votes| votes.rejected.len() >= round.quorum.blocking());
+            let is_gone = round.with(|votes| votes.rejected.len() >= round.quorum.denying());
             if is_gone && lock.window.validity(self.clock.now()).is_some() {
                 lock.grant.hand_over();
                 return Ok(None);

@@ -71,7 +71,7 @@ enum Unaccepted {
 
 /// Whether a quorum has answered, and the silent members would complete a quorum with those that have `applied` a write.
 pub(super) fn is_split(applied: NodeSet, answered: NodeSet, quorum: Quorum) -> bool {
-    answered.len() >= quorum.needed() && answered.without(applied).len() < quorum.blocking()
+    answered.len() >= quorum.needed() && answered.without(applied).len() < quorum.denying()
 }
 
 /// How a proposer knows the state on which it builds.
@@ -131,7 +131,7 @@ impl Count for RevisionTally {
             TakeOverVote::Changed => self.rejected.insert(node),
             TakeOverVote::Silent | TakeOverVote::Unsent => {}
         }
-        self.applied.len() >= quorum.needed() || self.rejected.len() >= quorum.blocking()
+        self.applied.len() >= quorum.needed() || self.rejected.len() >= quorum.denying()
     }
 
     fn is_overdue(&self) -> bool {

@@ -75,11 +75,11 @@ impl Coordinator {
     /// Completes an attempt that has won its locks, some of them by take-over.
     pub(crate) async fn revoke_repairs(&self, attempt: &Attempt) -> Result<(), NoQuorum> {
         let taken_over = || attempt.keys().filter(|key| key.round.took_over());
-        let mut revoked = self.revoke_claims(attempt).await;
+        let mut revoked = self.revoke_claims(attempt, |vote| vote.left().is_some()).await;
         if revoked.is_err() {
-            // A granter has failed since. Another member can stand in once it has the new token.
+            // A granter has failed since. Another member can stand in if it has no previous token.
             taken_over().for_each(|key| self.follow_up(key, &attempt.token));
-            revoked = self.revoke_claims(attempt).await;
+            revoked = self.revoke_claims(attempt, |vote| vote != RepairVote::Related).await;
         }
         revoked?;
 
@@ -87,12 +87,12 @@ impl Coordinator {
         Ok(())
     }
 
-    async fn revoke_claims(&self, attempt: &Attempt) -> Result<(), NoQuorum> {
+    async fn revoke_claims(&self, attempt: &Attempt, may_stand_in: fn(RepairVote) -> bool) -> Result<(), NoQuorum> {
         let rounds = attempt.keys().filter(|key| key.round.took_over()).map(|key| {
             let granted = key.round.granted();
             let timeout = self.attempt_timeout(key.round.window.ttl);
-            let was_granted = move |node, vote: RepairVote| granted.contains(node) || vote.left().is_some();
-            self.submit_step((&key.resource, &attempt.token), RepairStep::Revoke, timeout, was_granted)
+            let confirms = move |node, vote| granted.contains(node) || may_stand_in(vote);
+            self.submit_step((&key.resource, &attempt.token), RepairStep::Revoke, timeout, confirms)
         });
         for round in rounds.collect::<Vec<_>>() {
             self.confirmed(&round).await?;

@@ -14,7 +14,7 @@ use super::repair::Repairable;
 use crate::coordinator::Coordinator;
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
+use crate::lock::{AdoptedRecord, DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
 use crate::log::text;
 use crate::primary::operation::Successor;
 use crate::set::Primaries;
@@ -49,7 +49,7 @@ impl Coordinator {
             // Most were only taken or released during the scan, or are being repaired already.
             sleep(PAUSE).await;
             let checks = stream::iter(locks).map(Uneven::check).buffered(CHECKED_LOCKS);
-            locks = checks.filter_map(std::future::ready).collect().await;
+            locks = checks.flat_map(stream::iter).collect().await;
             // A stray may be in the way of a repair.
             give_up.get_or_insert(self.clock.now().after(SafetyBounds::ROUND + RESCUE_TIME));
         }
@@ -64,8 +64,27 @@ impl Coordinator {
 }
 
 impl Uneven {
+    /// Returns what is left to check. A stray that is gone may have kept a lock that is newer than the scan off its member.
+    async fn check(self) -> Vec<Self> {
+        let stray = self.stray_since.map(|_| self.lock.clone());
+        if let Some(unfinished) = self.even_out().await {
+            return vec![unfinished];
+        }
+        let Some(stray) = stray else { return Vec::new() };
+
+        let found = stray.coordinator.holders_of(&stray.resource).await;
+        let mut records = found.inspect.values();
+        records.extend(found.holders.into_iter().map(|holder| holder.token));
+        records.retain(|record| !AdoptedRecord::marks_release(record));
+        records.sort_unstable();
+        records.dedup();
+
+        let tokens = records.into_iter().filter_map(|record| Token::of_record(record).ok());
+        tokens.map(|token| Self { lock: Repairable { token, ..stray.clone() }, stray_since: None }).collect()
+    }
+
     /// Reads the lock, and starts what it needs. Returns `None` once nothing is left to do.
-    async fn check(mut self) -> Option<Self> {
+    async fn even_out(mut self) -> Option<Self> {
         self.lock.take_turn().await;
         let asked = self.lock.coordinator.clock.now();
         let read = self.lock.read();
