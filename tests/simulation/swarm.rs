@@ -108,6 +108,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (90_657, "an RMLOCK has one key, and waits for a silent member's vote on the other"),
         (91_599, "a granter is removed, and the first reply to a read is that the key is free"),
         (91_626, "a waiter meets a dead proxy's turn in two attempts"),
+        (107_577, "a frozen proxy has both the first waiter and the RMLOCK that holds the lock"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

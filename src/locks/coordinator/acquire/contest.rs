@@ -35,11 +35,13 @@ pub(crate) struct Contest {
     readers: Vec<u64>,
     /// The RMLOCKs that it has found on a quorum, and whose proxy it has asked whether they were granted.
     unproven: Vec<u64>,
+    /// Whether the last round has found one of them.
+    pub(crate) awaits_proof: bool,
 }
 
 impl Contest {
     pub(crate) fn new(began: Moment) -> Self {
-        Self { race: Race::default(), began, splits: 0, readers: Vec::new(), unproven: Vec::new() }
+        Self { race: Race::default(), began, splits: 0, readers: Vec::new(), unproven: Vec::new(), awaits_proof: false }
     }
 
     pub(crate) fn deadline(&self) -> Moment {
@@ -162,7 +164,9 @@ impl Coordinator {
 
     /// Asks the other proxies about each RMLOCK on a quorum. Without an answer, only time shows that it holds its keys.
     fn ask_for_proof(&self, contest: &mut Contest, request: &AcquireRequest, survey: &Survey, step: RaceStep) {
+        contest.awaits_proof = false;
         for holder in survey.holders().flatten().filter(|_| step != RaceStep::Refuse) {
+            contest.awaits_proof = true;
             if !contest.unproven.contains(&holder.id) {
                 contest.unproven.push(holder.id);
             }
@@ -177,6 +181,11 @@ impl Coordinator {
 
     /// Reads the request's keys, and returns whether that shows a reason to refuse it.
     pub(crate) async fn is_taken(&self, request: &AcquireRequest) -> bool {
+        self.is_taken_in(&mut Contest::new(self.clock.now()), request).await
+    }
+
+    /// Likewise, and the earlier reads of `contest` may show that a record is lasting.
+    pub(crate) async fn is_taken_in(&self, contest: &mut Contest, request: &AcquireRequest) -> bool {
         let is_taken = if request.owner.as_ref().is_some_and(|owner| !owner.takes_over()) {
             // As on one server, only a holder refuses lock code.
             let is_holder = |record: &[u8]| self.is_granted(record) && !AdoptedRecord::marks_release(record);
@@ -189,7 +198,7 @@ impl Coordinator {
             };
             seen.holder().is_some_and(is_holder) || is_changing || self.is_held_on_minority(&seen, read.quorum)
         } else {
-            self.read_for(&mut Contest::new(self.clock.now()), request).await == RaceStep::Refuse
+            self.read_for(contest, request).await == RaceStep::Refuse
         };
         if !is_taken {
             self.hints.read_first.remove(hash_keys(request.resources.iter()));

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use crate::backoff::Backoff;
 use crate::coordinator::acquire::Decided;
+use crate::coordinator::acquire::contest::Contest;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::RACE_MAX_DURATION;
@@ -65,7 +66,7 @@ impl Coordinator {
             None => 0,
         };
         if request.kind.permits().is_none() && self.reads_first(request) {
-            self.vacancies(request, client).await?;
+            self.vacancies(&mut Contest::new(self.clock.now()), request, client).await?;
         }
 
         // A client that has disconnected gets only one attempt.
@@ -82,12 +83,19 @@ impl Coordinator {
         let began = self.clock.now();
         let mut backoff = READ_BACKOFF;
         let mut was_pending = false;
+        let mut contest = Contest::new(began);
 
         loop {
             let waited = self.clock.now().since(began);
             match self.obstacle(request, rank) {
+                // An attempt would begin that wait again.
+                Obstacle::None if contest.awaits_proof => {
+                    self.vacancies(&mut contest, request, client).await?;
+                }
                 // That attempt has probably won.
-                Obstacle::None if was_pending => return self.vacancies(request, client).await.map_continue(|_| 0),
+                Obstacle::None if was_pending => {
+                    return self.vacancies(&mut contest, request, client).await.map_continue(|_| 0);
+                }
                 Obstacle::None => return Continue(0),
                 Obstacle::Waiter(failure) => {
                     self.log_queue_answer(&request.resources, failure.as_ref());
@@ -101,7 +109,7 @@ impl Coordinator {
                     return Break(Decided::no_quorum(NoQuorum::contended()));
                 }
                 Obstacle::Unconfirmed(ahead) => {
-                    if self.vacancies(request, client).await? > ahead {
+                    if self.vacancies(&mut contest, request, client).await? > ahead {
                         return Continue(ahead);
                     }
                     if self.queues.change(|queues| queues.confirm_waiter(&request.resources, rank, began)) {
@@ -118,11 +126,16 @@ impl Coordinator {
     }
 
     /// Reads for how many conflicting requests the lock has room, and refuses this one if it has none.
-    async fn vacancies(&self, request: &AcquireRequest, client: &ClientPresence) -> ControlFlow<Decided, usize> {
+    async fn vacancies(
+        &self,
+        contest: &mut Contest,
+        request: &AcquireRequest,
+        client: &ClientPresence,
+    ) -> ControlFlow<Decided, usize> {
         self.admit(request, client).await?;
         let vacancies = match request.kind.permits() {
             Some(permits) => self.unheld_permits(request.resource(), permits).await.unwrap_or(1),
-            None => usize::from(!self.is_taken(request).await),
+            None => usize::from(!self.is_taken_in(contest, request).await),
         };
         if vacancies == 0 { Break(Decided::Held) } else { Continue(vacancies) }
     }
