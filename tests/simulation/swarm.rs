@@ -109,6 +109,8 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (91_599, "a granter is removed, and the first reply to a read is that the key is free"),
         (91_626, "a waiter meets a dead proxy's turn in two attempts"),
         (107_577, "a frozen proxy has both the first waiter and the RMLOCK that holds the lock"),
+        (127_269, "a proxy with a waiter calls the roll for a request that does not wait"),
+        (133_767, "an adopted lock's release overtakes its repair, and a granter fails over"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

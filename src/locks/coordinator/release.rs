@@ -168,8 +168,14 @@ impl Coordinator {
         self.make_final(&resource, &token, started).await.into()
     }
 
-    /// Repeats a release on the members that lacked the record, since it may have overtaken another proxy's `SET`.
-    fn delete_overtaken(self: &Arc<Self>, resource: &Resource, token: &Token, round: Arc<SingleRound<ReleaseTally>>) {
+    /// Repeats a release on the members that lacked the record, since it may have overtaken another proxy's `SET` or
+    /// repair.
+    pub(super) fn delete_overtaken(
+        self: &Arc<Self>,
+        resource: &Resource,
+        token: &Token,
+        round: Arc<SingleRound<ReleaseTally>>,
+    ) {
         let coordinator = Arc::clone(self);
         let resource = resource.clone();
         let token = token.clone();

@@ -294,7 +294,7 @@ impl World {
         let records = lock.all_records().filter(|it| null.overlaps(it.from, it.until + null.round_trip));
         let is_on_majority = |one: &Record| {
             let same = lock.all_records().filter(|it| Token::grant_in(&it.value) == Token::grant_in(&one.value));
-            same.count() >= self.truth.sets[lock.set].majority()
+            same.count() > null.quorum.0.count() / 2
         };
         records
             .filter(|it| self.ledger.grant_of(&it.value).is_none() && Token::keys_of(&it.value) == 1)

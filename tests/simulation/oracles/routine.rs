@@ -94,8 +94,10 @@ impl World {
             let lacking = self.truth.sets[0].listed & !self.storing(id);
             let is_old = self.ledger.request_of(id).answered + DELAY < self.now;
             let is_lasting = grant.is_relied_on(self.now + DELAY) && !grant.is_lost;
+            let is_being_taken_over =
+                self.ledger.open.iter().any(|it| self.ledger.requests[*it].has_owner_of(self.ledger.request_of(id)));
 
-            if is_old && is_lasting && lacking != NONE {
+            if is_old && is_lasting && !is_being_taken_over && lacking != NONE {
                 let excuse = self.has_orphan(grant.lock(), began).then_some(Excuse::Orphan);
                 let what = format!("a restart is allowed while {lacking:?} lacks {grant}");
                 self.judge(Oracle::Restart, Some(grant.lock()), excuse, what);

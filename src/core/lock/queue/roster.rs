@@ -353,7 +353,10 @@ impl Roster {
         let limit = first.map(|first| (first.arrival, caller.sender));
         let is_asked = |place: Option<Place>| place.is_some_and(|place| limit.is_none_or(|limit| place < limit));
         // An answer can overtake the roll call through another primary. It then has a later time.
-        let has_answered = |peer: &Peer| caller.sender != self.sender && peer.listing.time > caller.time;
+        // The call is also its own sender's answer.
+        let has_answered = |peer: &Peer| {
+            peer.listing.sender == caller.sender || caller.sender != self.sender && peer.listing.time > caller.time
+        };
         for peer in self.peers.live_mut(now).filter(|peer| is_asked(peer.place()) && !has_answered(peer)) {
             let timeout = ROLL_CALL_TIMEOUT + 2 * peer.round_trip.max(*round_trip).max(self.round_trip);
             peer.answer_by = peer.answer_by.min(now.after(timeout));

@@ -207,7 +207,8 @@ impl Coordinator {
                 match self.accept(resource, &record, |_| unchanged_ttl, basis).await {
                     Ok(Some(_)) => {
                         // RLOCK and older proxies take the key for held until the records are gone.
-                        self.release_round(resource, &record.token()).await;
+                        let (_, round) = self.release_round(resource, &record.token()).await;
+                        self.delete_overtaken(resource, &record.token(), round);
                         Proposed::Chosen(None)
                     }
                     Ok(None) => Proposed::Lost,
