@@ -17,6 +17,7 @@ pub(super) const PROXIES: usize = 4;
 pub(super) const MOVING: &str = "moving:*";
 /// Only guards against a subcommand that hangs.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
+const LOGGED_LINES: usize = 30;
 
 pub(super) struct Member {
     pub(super) server: Server,
@@ -133,7 +134,19 @@ impl<'a> Deployment<'a> {
     }
 
     pub(super) async fn wait_for_primaries(&self, via: usize) -> Result<(), String> {
-        self.operate(via, &["primaries", "--wait", "30s"]).await
+        let waited = self.operate(via, &["primaries", "--wait", "30s"]).await;
+        waited.map_err(|output| format!("{output}\n{}", self.latest_logs()))
+    }
+
+    /// Any proxy may be the one that refills.
+    fn latest_logs(&self) -> String {
+        let mut lines = Vec::new();
+        for (index, proxy) in self.proxies.iter().enumerate() {
+            lines.extend(proxy.log().lines().rev().take(LOGGED_LINES).map(|line| format!("{line} (proxy {index})")));
+        }
+        // Each begins with its time.
+        lines.sort_unstable();
+        lines.join("\n")
     }
 
     /// Runs a subcommand against a proxy. The error has its output.
