@@ -480,7 +480,7 @@ impl LockNode for Primary {
     }
 
     fn round_trip(&self) -> Option<Duration> {
-        (self.state() == PrimaryState::Up).then(|| self.inboxes[0].status.round_trip())
+        (self.state() == PrimaryState::Up).then(|| self.inboxes[0].status.current_round_trip())
     }
 
     fn submit(&self, operation: Operation, timeout: Duration) {

@@ -111,6 +111,8 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (107_577, "a frozen proxy has both the first waiter and the RMLOCK that holds the lock"),
         (127_269, "a proxy with a waiter calls the roll for a request that does not wait"),
         (133_767, "an adopted lock's release overtakes its repair, and a granter fails over"),
+        (142_680, "a stray appears while a check before a restart waits for another"),
+        (144_321, "a site fails soon after another member has been slow"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -232,6 +232,14 @@ impl Status {
         latest[measured / 2]
     }
 
+    /// Likewise, but it drops within three probes of the end of a slow period, before the next failure may follow.
+    pub(crate) fn current_round_trip(&self) -> Duration {
+        let slowest_recent = self.with(|seen| {
+            (seen.measured.saturating_sub(3)..seen.measured).map(|index| seen.round_trips[index % ROUND_TRIPS]).max()
+        });
+        self.round_trip().min(2 * slowest_recent.unwrap_or_default())
+    }
+
     fn with<R>(&self, change: impl FnOnce(&mut LinkDetails) -> R) -> R {
         change(&mut self.seen.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -14,7 +14,7 @@ use super::repair::Repairable;
 use crate::coordinator::Coordinator;
 use crate::coordinator::release::WakeWaiters;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{AdoptedRecord, DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
+use crate::lock::{DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
 use crate::log::text;
 use crate::primary::operation::Successor;
 use crate::set::Primaries;
@@ -34,6 +34,16 @@ struct Uneven {
 impl Coordinator {
     /// `RPRIMARIES CHECK`: returns the obstacles to a restart.
     pub async fn check_restart(self: &Arc<Self>, primaries: &Primaries) -> Vec<Obstacle> {
+        let (obstacles, has_awaited_stray) = self.scan_and_repair(primaries).await;
+        // Meanwhile, strays may have kept locks that are newer than the scan off their members.
+        if obstacles.iter().all(|obstacle| !obstacle.cause.forbids_restart()) && has_awaited_stray {
+            return self.scan_and_repair(primaries).await.0;
+        }
+        obstacles
+    }
+
+    /// Also returns whether it has found a stray in two reads.
+    async fn scan_and_repair(self: &Arc<Self>, primaries: &Primaries) -> (Vec<Obstacle>, bool) {
         let obstacles = primaries.rehearse().await;
         let uneven = |(resource, token)| Uneven {
             lock: Repairable { coordinator: Arc::clone(self), resource, token },
@@ -41,15 +51,19 @@ impl Coordinator {
         };
         let mut locks: Vec<_> = primaries.uneven_records().into_iter().map(uneven).collect();
         if locks.is_empty() || obstacles.iter().any(|obstacle| obstacle.cause == Cause::FewVotes) {
-            return obstacles;
+            return (obstacles, false);
         }
 
         let mut give_up = None;
+        let mut has_awaited_stray = false;
         while !locks.is_empty() && give_up.is_none_or(|at| self.clock.now() < at) {
             // Most were only taken or released during the scan, or are being repaired already.
             sleep(PAUSE).await;
+            let began = self.clock.now();
             let checks = stream::iter(locks).map(Uneven::check).buffered(CHECKED_LOCKS);
-            locks = checks.flat_map(stream::iter).collect().await;
+            locks = checks.filter_map(std::future::ready).collect().await;
+            has_awaited_stray |= locks.iter().any(|lock| lock.stray_since.is_some_and(|(since, _)| since < began));
+
             // A stray may be in the way of a repair.
             give_up.get_or_insert(self.clock.now().after(SafetyBounds::ROUND + RESCUE_TIME));
         }
@@ -59,32 +73,13 @@ impl Coordinator {
         if !locks.is_empty() {
             obstacles.push(report(&locks));
         }
-        obstacles
+        (obstacles, has_awaited_stray)
     }
 }
 
 impl Uneven {
-    /// Returns what is left to check. A stray that is gone may have kept a lock that is newer than the scan off its member.
-    async fn check(self) -> Vec<Self> {
-        let stray = self.stray_since.map(|_| self.lock.clone());
-        if let Some(unfinished) = self.even_out().await {
-            return vec![unfinished];
-        }
-        let Some(stray) = stray else { return Vec::new() };
-
-        let found = stray.coordinator.holders_of(&stray.resource).await;
-        let mut records = found.inspect.values();
-        records.extend(found.holders.into_iter().map(|holder| holder.token));
-        records.retain(|record| !AdoptedRecord::marks_release(record));
-        records.sort_unstable();
-        records.dedup();
-
-        let tokens = records.into_iter().filter_map(|record| Token::of_record(record).ok());
-        tokens.map(|token| Self { lock: Repairable { token, ..stray.clone() }, stray_since: None }).collect()
-    }
-
     /// Reads the lock, and starts what it needs. Returns `None` once nothing is left to do.
-    async fn even_out(mut self) -> Option<Self> {
+    async fn check(mut self) -> Option<Self> {
         self.lock.take_turn().await;
         let asked = self.lock.coordinator.clock.now();
         let read = self.lock.read();

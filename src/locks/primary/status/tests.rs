@@ -15,6 +15,16 @@ fn the_round_trip_is_the_median_of_the_latest() {
 }
 
 #[test]
+fn three_fast_probes_end_a_slow_period() {
+    let status = Status::new(Moment::from_micros(0));
+    (0..20).for_each(|_| status.measure(Duration::from_millis(600)));
+    for expected in [600, 600, 4] {
+        status.measure(Duration::from_millis(2));
+        assert_eq!(status.current_round_trip(), Duration::from_millis(expected));
+    }
+}
+
+#[test]
 fn server_clock_is_extrapolated_from_the_last_reading() {
     let status = Status::new(Moment::from_micros(0));
     let at = Moment::from_micros;
