@@ -93,7 +93,7 @@ excuses! {
     CLOCK_STEP, "pause: clock step", Limit("5.4"), "A majority's clocks step forward.";
     LASTING_RECORDS, "null: lasting records", Limit("6.3"), "Lasting records and silent members block every quorum.";
     FAILING_MULTI_LOCK, "null: a failing RMLOCK", Limit("6.5"),
-        "the rival is an `RMLOCK` that fails on another key, and takes over 100 ms + 3 R to withdraw";
+        "the rival is an `RMLOCK` that fails on another key, and takes over 500 ms + R to withdraw";
     PASSED_OVER, "overtaken: passed over", Limit("8.1"), "A proxy dies, stalls or loses its quorum.";
     SPARE_PERMITS, "overtaken: spare permits", Guarantees, "requests that find more permits free than waiters ahead";
     NEW_PROXY, "overtaken: new proxy", Limit("8.2"), "A proxy started less than a second ago";
