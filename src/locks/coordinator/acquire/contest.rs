@@ -35,7 +35,7 @@ pub(crate) struct Contest {
     readers: Vec<u64>,
     /// The RMLOCKs that it has found on a quorum, and whose proxy it has asked whether they were granted.
     unproven: Vec<u64>,
-    /// Whether the last round has found one of them.
+    /// Whether the last round has found an unproven RMLOCK.
     pub(crate) awaits_proof: bool,
 }
 

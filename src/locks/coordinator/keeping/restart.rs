@@ -36,7 +36,7 @@ impl Coordinator {
     pub async fn check_restart(self: &Arc<Self>, primaries: &Primaries) -> Vec<Obstacle> {
         let (obstacles, has_awaited_stray) = self.scan_and_repair(primaries).await;
         // Meanwhile, strays may have kept locks that are newer than the scan off their members.
-        if obstacles.iter().all(|obstacle| !obstacle.cause.forbids_restart()) && has_awaited_stray {
+        if has_awaited_stray && obstacles.iter().all(|obstacle| obstacle.cause != Cause::Unrepaired) {
             return self.scan_and_repair(primaries).await.0;
         }
         obstacles

@@ -88,7 +88,7 @@ impl Coordinator {
         loop {
             let waited = self.clock.now().since(began);
             match self.obstacle(request, rank) {
-                // An attempt would begin that wait again.
+                // Keep reading: an attempt would restart the time that proves an RMLOCK to be a holder.
                 Obstacle::None if contest.awaits_proof => {
                     self.vacancies(&mut contest, request, client).await?;
                 }
