@@ -38,6 +38,8 @@ pub struct PrimariesConfig {
     pub quarantine: Quarantine,
     pub refill: Refill,
     pub refill_wait: Duration,
+    /// Whether this proxy ends with one job, and so leaves refills to any proxy that stays.
+    pub is_embedded: bool,
     pub new_set: NewSet,
     pub members_memory: Duration,
     pub reclaim: bool,
@@ -70,6 +72,7 @@ impl PrimariesConfig {
             quarantine: Quarantine::Auto,
             refill: Refill::Auto,
             refill_wait: Duration::from_millis(REFILL_WAIT_MS_DEFAULT),
+            is_embedded: false,
             new_set: NewSet::Wait,
             members_memory: Duration::from_millis(MEMBERS_MEMORY_MS_DEFAULT),
             reclaim: true,

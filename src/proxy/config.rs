@@ -49,6 +49,8 @@ pub struct Config {
     pub listen: Vec<Listen>,
     /// Whether `listen` has its default value, in which case inherited listening sockets, as from systemd, replace it.
     pub listens_by_default: bool,
+    /// Whether this is the in-process proxy of `run --primary`.
+    pub is_embedded: bool,
     /// `reuse_port`: whether to set `SO_REUSEPORT`, so that a new proxy can listen before the old one exits.
     pub reuse_port: bool,
     /// `primaries`: one to nine distinct addresses, or none if the proxy only relays.
@@ -379,6 +381,7 @@ fn config(values: &mut Values) -> Option<Config> {
     let config = Config {
         listen,
         listens_by_default: is_default,
+        is_embedded: false,
         reuse_port: values.boolean(&keys::REUSE_PORT),
         primaries,
         upstream,

@@ -9,6 +9,7 @@ mod upgrade;
 mod veto;
 mod wait;
 
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -42,6 +43,26 @@ async fn locks_of_an_hour_outlive_a_rolling_restart() {
     let proxy = start(options(fleet.addresses())).await;
     let load = Load { locks: 1_200, clients: 10, before: Duration::ZERO };
     println!("{}", rolling::restart_all(&mut fleet, &proxy, load).await);
+}
+
+#[tokio::test]
+async fn a_proxy_takes_a_refill_over_from_a_job() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(fleet.addresses())).await;
+    proxy.pause();
+    fleet[0].flushall().await;
+
+    // The job's refill waits for longer than this test would.
+    let mut job = tokio::process::Command::new(PROXY);
+    job.arg("run").args(fleet.addresses().iter().map(|address| format!("--primary={address}")));
+    job.args(["--set=refill_wait_ms=60000", "job", "--", "cat"]);
+    let mut job = job.stdin(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts");
+    eventually(async || fleet[0].exists("redlock-proxy:refill").await, "the job's claim").await;
+
+    proxy.resume();
+    refilled(&proxy).await;
+    eventually(async || proxy.counter("refills").await == 1, "the proxy's own refill").await;
+    assert!(job.wait().await.expect("it ends with its input").success());
 }
 
 #[tokio::test]

@@ -24,6 +24,7 @@ impl From<&Config> for PrimariesConfig {
             quarantine: config.quarantine,
             refill: config.refill,
             refill_wait: config.refill_wait,
+            is_embedded: config.is_embedded,
             new_set: config.new_set,
             members_memory: config.members_memory,
             reclaim: config.reclaim,

@@ -1,5 +1,5 @@
 -- Takes or renews a proxy's lease on refilling this primary, so that other proxies do not duplicate the work. A claim
--- is `<epoch> <proxy> <progress>`.
+-- is `<epoch> <proxy> <progress>`. The id of an embedded proxy begins with `job-`.
 --
 -- KEYS    the marker, the claim
 -- ARGV    the expected marker, its epoch, the proxy's id, the progress, the claim's ttl
@@ -14,6 +14,8 @@ end
 
 if redis.call('get', marker) ~= expected_marker then return false end
 local found, own = redis.call('get', claim) or '', epoch .. ' ' .. proxy .. ' '
-if starts_with(found, epoch) and not starts_with(found, own) then return found end
+-- A job may end before the refill does, which would then begin again.
+local displaces = starts_with(found, epoch .. ' job-') and not starts_with(proxy, 'job-')
+if starts_with(found, epoch) and not starts_with(found, own) and not displaces then return found end
 redis.call('set', claim, own .. progress, 'px', ttl)
 return ''

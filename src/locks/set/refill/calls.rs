@@ -80,10 +80,10 @@ pub(super) fn write<'a>(
 }
 
 /// Takes or renews the claim of the proxy `id` for `life_ms`.
-pub(super) fn claim(keys: &OwnKeys, marker: &Marker, id: u64, progress: RefillProgress, life_ms: u64) -> BytesMut {
+pub(super) fn claim(keys: &OwnKeys, marker: &Marker, id: &str, progress: RefillProgress, life_ms: u64) -> BytesMut {
     let RefillProgress { copied, locks, disputed, left } = progress;
     let progress = format!("{copied} {locks} {disputed} {}", left.as_millis());
-    let words = [marker.to_string(), format!("{:032x}", marker.epoch.0), id.to_string(), progress, life_ms.to_string()];
+    let words = [marker.to_string(), format!("{:032x}", marker.epoch.0), id.to_owned(), progress, life_ms.to_string()];
     keys.call(&REFILL_CLAIM, &[MARKER_KEY, CLAIM_KEY], &words)
 }
 

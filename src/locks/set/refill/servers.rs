@@ -65,7 +65,7 @@ pub(crate) struct RefillWire {
     members_changed: Arc<Notify>,
     clock: Clock,
     /// A random id by which this proxy recognizes its own claim, which is stored on the target.
-    claimant: u64,
+    claimant: String,
     /// For each primary, one permit per connection.
     requests: Vec<Semaphore>,
     /// For each primary, one permit to run the script that reads, so that lock operations get a turn between two calls.
@@ -151,6 +151,7 @@ pub(crate) fn refiller(
     inboxes: &[Arc<Inbox>],
 ) -> Refiller {
     let scope = if config.refill == Refill::On { RefillScope::Everything } else { RefillScope::Proven };
+    let role = if config.is_embedded { "job-" } else { "" };
     let set = RefillWire {
         node,
         mode: config.refill,
@@ -161,7 +162,7 @@ pub(crate) fn refiller(
         members_changed: members.subscribe(),
         members,
         clock,
-        claimant: servers[node.index()].entropy.jitter(),
+        claimant: format!("{role}{}", servers[node.index()].entropy.jitter()),
         requests: servers.iter().map(|_| Semaphore::new(REFILL_CONNECTIONS)).collect(),
         read_scripts: servers.iter().map(|_| Semaphore::new(1)).collect(),
         pacer: Pacer::new(),
@@ -580,7 +581,7 @@ impl RefillWire {
     pub(crate) async fn claim(&self, marker: &Marker, progress: RefillProgress) -> Refilled<()> {
         // Set first: the request may take effect even if it fails or is cancelled.
         self.has_claim.store(true, Ordering::Relaxed);
-        let call = calls::claim(self.keys(self.node), marker, self.claimant, progress, REFILL_CLAIM_MS);
+        let call = calls::claim(self.keys(self.node), marker, &self.claimant, progress, REFILL_CLAIM_MS);
         let other = bulk(self.request_guarded(&call).await?).ok_or_else(|| self.failed(self.node, unexpected()))?;
         self.has_claim.store(other.is_empty(), Ordering::Relaxed);
         let other = String::from_utf8_lossy(&other);
@@ -593,7 +594,7 @@ impl RefillWire {
     /// Gives up this proxy's claim on refilling the primary, if it has one. Best effort: the claim also expires.
     pub(crate) async fn release_claim(&self, marker: &Marker) {
         if self.has_claim.swap(false, Ordering::Relaxed) {
-            let call = calls::claim(self.keys(self.node), marker, self.claimant, RefillProgress::default(), 1);
+            let call = calls::claim(self.keys(self.node), marker, &self.claimant, RefillProgress::default(), 1);
             let _ = self.request_guarded(&call).await;
         }
     }

@@ -47,6 +47,7 @@ impl Embedded {
         config.users.clear();
         // A proxy on this host may use the same configuration file, and already listen on that address.
         config.admin = None;
+        config.is_embedded = true;
         let servers: Vec<_> = config.primary_endpoints().map(|server| &server.address).collect();
         resolve_ahead(servers.iter().copied(), servers.len() / 2 + 1).await;
         let server = Server::bind(config, Inherited::default()).await.map_err(|error| error.to_string())?;
