@@ -68,6 +68,11 @@ pub trait LockNode: Send + Sync + 'static {
     /// limit. `None` while the primary does not vote, since its operations then fail immediately or do not count.
     fn free_capacity(&self) -> Option<usize>;
 
+    /// Whether more operations wait for the congestion window than it holds.
+    fn is_backlogged(&self) -> bool {
+        false
+    }
+
     /// The primary's grace period, if it votes for reclaims.
     fn grace(&self) -> Option<Grace>;
 

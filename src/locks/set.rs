@@ -512,6 +512,10 @@ impl LockNode for Primary {
         Some(usize::try_from(free).unwrap_or(0))
     }
 
+    fn is_backlogged(&self) -> bool {
+        self.inboxes().iter().any(|inbox| inbox.len() > 2 * inbox.window() + inbox.extra())
+    }
+
     fn window(&self) -> Option<usize> {
         (self.state() == PrimaryState::Up || self.grace().is_some())
             .then(|| self.inboxes().iter().map(|inbox| inbox.window()).sum())

@@ -162,6 +162,11 @@ impl RepairTally {
         self.held_for().is_none() && !self.lacking().intersection(seen).is_empty()
     }
 
+    /// The members whose vote is missing.
+    pub fn unknown(&self) -> NodeSet {
+        self.voters([RepairVote::Unknown; 2])
+    }
+
     /// The members that have another holder's record.
     pub fn occupied(&self) -> NodeSet {
         self.lacking().without(self.vacant())

@@ -3,8 +3,9 @@
 use super::{ONCE, SESSION, play};
 use crate::canaries::Canary;
 use crate::clients::{Client, Kind, Renewal};
+use crate::hosts::{C, PROXIES};
 use crate::oracles::{Reply, Request};
-use crate::schedule::Event::{self, Run, Throttle};
+use crate::schedule::Event::{self, Cut, Run, Throttle};
 use crate::schedule::{Ms, Schedule};
 use crate::world::World;
 
@@ -124,6 +125,18 @@ fn a_client_that_retries_without_a_pause_is_rejected_once_per_timeout() {
             assert!(second.answered >= first.answered + 500, "{first:?}, {second:?}");
         }
     }
+}
+
+/// A repair costs its target twice as much as the others. If it fell behind, its copies would miss their renewals.
+#[test]
+fn a_busy_member_that_lacks_every_lock_gets_each_once() {
+    const LOCKS: usize = 3_000;
+
+    let holder = Client { ttl: 15_000, hold: (60_000, 60_000), ..SESSION };
+    let holders = (0..LOCKS).map(|lock| (3_000 + (5_000 * lock / LOCKS) as Ms, Run(Client { lock, ..holder })));
+    let world = play(&Schedule::new(75_000, [(0, Throttle(2_000)), (0, Cut(PROXIES, C, 8_000))]).and(holders));
+
+    assert_eq!((world.held(), world.counted("repair")), (LOCKS, LOCKS as u64));
 }
 
 /// If the congestion window sees no queueing delay, its ceiling on the round trip still limits it. But if requests time

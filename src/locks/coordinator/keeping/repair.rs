@@ -35,6 +35,10 @@ pub(crate) struct Repairs {
     /// All repairs share the primaries with the clients as if they were one more client.
     presence: ClientPresence,
     turns: Turns,
+    /// The queue of new repairs whose target has fallen behind.
+    bulk_turns: Turns,
+    /// The steps that wait for a member to catch up. New repairs join only a few at a time, so those under way finish first.
+    held_back: Turns,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -140,7 +144,7 @@ impl Repairable {
             node.takes_repairs() || origin.is_some() && node.is_being_refilled()
         };
         if !is_released && missing.iter().any(is_needed) {
-            self.start(origin.map_or(Occasion::Renewal, Occasion::Grant));
+            self.start(origin.map_or(Occasion::Renewal(missing), Occasion::Grant));
         }
     }
 
@@ -179,7 +183,7 @@ impl Repairable {
     }
 
     /// Waits until the primaries have capacity for a read of the lock.
-    pub(super) async fn take_turn(&self) {
+    async fn take_turn(&self) {
         let Self { coordinator, resource, .. } = self;
         let Repairs { presence, turns, .. } = &coordinator.repairs;
         let _turn = turns.0.acquire().await;
@@ -189,6 +193,40 @@ impl Repairable {
         while admit().await.is_err() {
             Box::pin(sleep(REPAIR_DELAY)).await;
         }
+    }
+
+    /// Like `take_turn`, for work that may concern every lock of the `targets`.
+    pub(super) async fn take_bulk_turn(&self, targets: NodeSet) {
+        self.take_turn().await;
+        if self.is_held_back(targets) {
+            let _turn = self.coordinator.repairs.bulk_turns.0.acquire().await;
+            Box::pin(self.let_catch_up(targets)).await;
+            Box::pin(self.take_turn()).await;
+        }
+    }
+
+    fn is_held_back(&self, targets: NodeSet) -> bool {
+        self.coordinator.repairs.held_back.0.available_permits() == 0 || self.lags_behind_quorum(targets)
+    }
+
+    /// Admission control protects only a quorum. A member that lacks every lock has the most work, and would fall behind
+    /// until its repairs time out and its copies miss their renewals.
+    async fn let_catch_up(&self, targets: NodeSet) {
+        let _turn = self.coordinator.repairs.held_back.0.acquire().await;
+
+        // A member that never catches up is still repaired, slowly.
+        let give_up = Instant::now() + SafetyBounds::PROMPT;
+        while self.lags_behind_quorum(targets) && Instant::now() < give_up {
+            sleep(REPAIR_DELAY / 10).await;
+        }
+    }
+
+    fn lags_behind_quorum(&self, targets: NodeSet) -> bool {
+        let quorum = self.coordinator.quorum();
+        let nodes = self.coordinator.nodes(quorum);
+        let behind: NodeSet = nodes.filter_map(|(id, node)| node.is_backlogged().then_some(id)).collect();
+
+        !behind.intersection(targets).is_empty() && quorum.total() - behind.len() >= quorum.needed()
     }
 
     async fn ask(&self, nodes: NodeSet, step: RepairStep, id: i64) -> RepairTally {
@@ -247,7 +285,8 @@ struct Copies {
 #[derive(Clone, Copy)]
 enum Occasion {
     Grant(Origin),
-    Renewal,
+    /// It has found the record missing on these members.
+    Renewal(NodeSet),
     Rescue,
 }
 
@@ -268,7 +307,10 @@ impl Repair {
             }
         }
         if self.is_wanted() {
-            self.lock.take_turn().await;
+            match self.occasion {
+                Occasion::Renewal(missing) => self.lock.take_bulk_turn(missing).await,
+                Occasion::Grant(_) | Occasion::Rescue => self.lock.take_turn().await,
+            }
             // Boxed, since most locks are released by now.
             Box::pin(self.restore_everywhere()).await;
         }
@@ -279,7 +321,7 @@ impl Repair {
         let give_up = clock.now().after(match self.occasion {
             Occasion::Grant(_) => REPAIR_RETRY_TIME,
             // The next renewal is the retry.
-            Occasion::Renewal => Duration::ZERO,
+            Occasion::Renewal(_) => Duration::ZERO,
             Occasion::Rescue => RESCUE_TIME,
         });
         let mut written = NodeSet::EMPTY;
@@ -296,7 +338,7 @@ impl Repair {
                 // renewed are held for long, and a whole primary may need them. But an adopted lock's confirmation counts
                 // as a renewal, and its release may follow at once.
                 let is_adopted = AdoptedRecord::of_token(&self.lock.token).is_some();
-                if is_adopted || !matches!(self.occasion, Occasion::Renewal) {
+                if is_adopted || !matches!(self.occasion, Occasion::Renewal(_)) {
                     self.sweep(&copies).await;
                 }
             }
@@ -311,7 +353,7 @@ impl Repair {
 
         if !copies.is_empty() {
             self.unless_cancelled(|registered| registered.is_rescuing = false);
-            sleep(self.bounds().remote_release()).await;
+            self.outwait_releases().await;
             self.sweep(&copies).await;
         }
     }
@@ -375,7 +417,7 @@ impl Repair {
             Box::pin(coordinator.confirm_for_repair(resource, &record)).await?.token()
         } else {
             if !self.never_had_it(claimed) {
-                sleep(self.bounds().remote_release()).await;
+                self.outwait_releases().await;
             }
             token.clone()
         };
@@ -399,7 +441,7 @@ impl Repair {
     /// Like `verify`, for a lock that no quorum is known to have.
     async fn verify_minority(&self) -> Option<Original> {
         let Repairable { coordinator, token, .. } = &self.lock;
-        sleep(self.bounds().remote_release()).await;
+        self.outwait_releases().await;
 
         let asked = coordinator.clock.now();
         let read = self.lock.read();
@@ -472,6 +514,16 @@ impl Repair {
             {
                 coordinator.submit_releases(nodes.iter(), (resource, &original.record), reason, WakeWaiters::No);
             }
+        }
+    }
+
+    /// Waits until any release in flight has ended, and the next read may follow.
+    async fn outwait_releases(&self) {
+        sleep(self.bounds().remote_release()).await;
+        if let Occasion::Renewal(missing) = self.occasion
+            && self.lock.is_held_back(missing)
+        {
+            self.lock.let_catch_up(missing).await;
         }
     }
 

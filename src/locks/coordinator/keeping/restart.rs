@@ -80,7 +80,7 @@ impl Coordinator {
 impl Uneven {
     /// Reads the lock, and starts what it needs. Returns `None` once nothing is left to do.
     async fn check(mut self) -> Option<Self> {
-        self.lock.take_turn().await;
+        self.lock.take_bulk_turn(self.lock.coordinator.quorum().nodes().collect()).await;
         let asked = self.lock.coordinator.clock.now();
         let read = self.lock.read();
         read.complete().await;
@@ -88,7 +88,10 @@ impl Uneven {
         let found = read.with(RepairTally::clone);
         let is_missing = found.is_obstructed() || !found.vacant().is_empty();
         if !is_missing || found.keeping(Duration::ZERO).is_empty() {
-            return None;
+            // The read may have timed out on the very member that lacks the lock.
+            let nodes = &self.lock.coordinator.nodes;
+            let is_unproven = found.unknown().iter().any(|node| nodes[node.index()].takes_repairs());
+            return is_unproven.then_some(self);
         }
         if found.may_be_held_for().is_none() {
             return self.check_stray(&found, read.quorum, asked).await;
