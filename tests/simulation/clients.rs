@@ -244,6 +244,7 @@ impl Actor {
                 Some(Err(_)) | None => {
                     self.fails_over(&proxy);
                     std::mem::take(&mut self.presence).leave();
+                    with(|world| world.ledger.requests[attempt.request].has_left = true);
                     None
                 }
             };

@@ -113,6 +113,10 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (133_767, "an adopted lock's release overtakes its repair, and a granter fails over"),
         (142_680, "a stray appears while a check before a restart waits for another"),
         (144_321, "a site fails soon after another member has been slow"),
+        (146_319, "a cut-off site's SET arrives after its lock's release"),
+        (149_502, "a proxy wakes with two requests, and the first one's client has left"),
+        (185_028, "a release through a partly cut-off proxy races with a take-over's follow-up"),
+        (185_676, "a rival confirms an adopted attempt whose deciding vote is lost"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -47,7 +47,7 @@ async fn locks_of_an_hour_outlive_a_rolling_restart() {
 
 #[tokio::test]
 async fn a_proxy_takes_a_refill_over_from_a_job() {
-    let fleet = Fleet::start(Kind::any(), 3).await;
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(fleet.addresses())).await;
     proxy.pause();
     fleet[0].flushall().await;

@@ -152,6 +152,9 @@ impl Coordinator {
         let started = self.clock.now();
         let is_own_grant = self.repairs.is_own_grant(&resource, &token);
         let (verdict, round) = self.release_round(&resource, &token).await;
+        if !is_own_grant && verdict != ReleaseVerdict::NotHeld {
+            self.delete_overtaken(&resource, &token, Arc::clone(&round));
+        }
         if verdict == ReleaseVerdict::NoQuorum {
             let released = Box::pin(self.settle_release(&resource, &token, round)).await;
             self.note_release(&resource, token.as_bytes(), started, released.verdict(), by);
@@ -161,9 +164,6 @@ impl Coordinator {
         self.note_release(&resource, token.as_bytes(), started, verdict, by);
         if verdict == ReleaseVerdict::NotHeld {
             return Released::NotHeld;
-        }
-        if !is_own_grant {
-            self.delete_overtaken(&resource, &token, round);
         }
         self.make_final(&resource, &token, started).await.into()
     }

@@ -45,7 +45,9 @@ pub(super) struct Held {
 
 impl Attempt {
     pub(super) fn new(client: Client, proxy: Proxy, presence: Arc<ClientPresence>, command: u64) -> Self {
-        let limit = proxy.max_ttl.ttl();
+        // In a routine world, applications use a longer ttl only after it has been raised on every proxy.
+        let others = with(|world| if world.setup.is_routine { world.proxies(0) } else { Vec::new() });
+        let limit = others.iter().map(|it| it.max_ttl.ttl()).fold(proxy.max_ttl.ttl(), Ttl::min);
         let longest =
             if client.kind == Kind::Adopted { proxy.coordinator.longest_adopted(limit) } else { limit.as_millis() };
         let ttl = if client.ttl == 0 { longest } else { client.ttl.min(longest) };

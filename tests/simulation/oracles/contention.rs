@@ -144,7 +144,7 @@ impl World {
             .client
             .locks()
             .flat_map(|lock| self.ledger.requests_for(lock))
-            .filter(|(_, it)| is_waiting(it) && is_in_the_way(it));
+            .filter(|(_, it)| is_waiting(it) && !it.has_left && is_in_the_way(it));
         let has_waiters = waiters.clone().next().is_some();
         let passed = waiters.filter(is_ahead).collect::<Vec<_>>();
         // A waiter that may be passed over needs no permit.

@@ -19,8 +19,12 @@ impl World {
     pub(super) fn check_finality(&mut self, key: Key) {
         let lock = &self.ledger.locks[&key];
         let set = &self.truth.sets[lock.set];
-        let is_on_quorum =
-            |grant| self.copies(grant, key).filter(|it| set.listed.has(it.server % MEMBERS)).count() >= set.majority();
+        // A routine world is judged by its replies. No proxy can keep a `SET` in flight from arriving.
+        let is_delayed = |grant: usize, copy: &Record| {
+            self.setup.is_routine && copy.is_from("acquire") && self.ledger.grants[grant].ended <= Some(copy.from)
+        };
+        let counts = |grant, copy: &Record| set.listed.has(copy.server % MEMBERS) && !is_delayed(grant, copy);
+        let is_on_quorum = |grant| self.copies(grant, key).filter(|it| counts(grant, it)).count() >= set.majority();
         let is_released =
             |grant: usize| self.ledger.grants[grant].released.is_some() && !self.ledger.grants[grant].is_reported;
         let mut grants = lock.records.iter().filter_map(|record| self.ledger.grant_of(&record.value));

@@ -64,6 +64,8 @@ pub(crate) struct Request {
     /// When its reply was decided, or else its client left.
     pub(crate) answered: Ms,
     pub(crate) reply: Reply,
+    /// Whether its client has disconnected. A frozen proxy ends the request only later.
+    pub(crate) has_left: bool,
     /// The guarantees' *R*, while it ran.
     pub(super) round_trip: Ms,
     /// The members that could not vote at some time while it ran.

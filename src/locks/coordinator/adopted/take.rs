@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Unserved;
 use super::expiry::{AdoptedLock, Expiry};
@@ -22,13 +22,15 @@ use super::watch::Notified;
 use crate::adopt::{LockCode, Registration};
 use crate::coordinator::acquire::contest::Rounds;
 use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
+use crate::coordinator::keeping::repair::{Repairable, complete_or};
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, NoQuorum, ValidityWindow};
+use crate::limits::{REPAIR_DELAY, RESCUE_TIME};
 use crate::lock::{
-    AcquireVerdict, AdoptedRecord, DeleteReason, Moment, NodeSet, Owner, ReleaseTally, Sighting, Token, Ttl,
+    AcquireVerdict, AdoptedRecord, DeleteReason, KeyState, Moment, NodeSet, Owner, ReleaseTally, Sighting, Token, Ttl,
     WatchCounter, WatchTally,
 };
-use crate::primary::{SingleRound, operation};
+use crate::primary::{SingleRound, Voters, operation};
 use crate::protocol::CommandError;
 
 /// A request to acquire an adopted lock, whose value and ttl have been validated.
@@ -290,10 +292,38 @@ impl Coordinator {
             return Attempted::NotRun(reason);
         }
         let split = (verdict == AcquireVerdict::Split).then(|| self.refusal(&attempt, &key.round, verdict));
-        if may_retry && Box::pin(self.withdraw_unconfirmed(attempt, reason.is_transient())).await {
+        if may_retry && Box::pin(self.withdraw_unconfirmed(&mut attempt, reason.is_transient())).await {
             return split.map_or(Attempted::Void, Attempted::Decided);
         }
+        if split.is_some() && Box::pin(self.confirm_own(&attempt, client)).await {
+            return Attempted::Decided(Decided::Granted(attempt));
+        }
         Attempted::Decided(Decided::no_quorum(reason))
+    }
+
+    /// Completes an attempt that cannot be withdrawn. A vote for it was lost, and a rival may have shown it to a client.
+    async fn confirm_own(self: &Arc<Self>, attempt: &Attempt, client: &ClientPresence) -> bool {
+        let resource = &attempt.key.resource;
+        let Some(record) = AdoptedRecord::of_token(&attempt.token).filter(|it| !it.is_released()) else { return false };
+        let give_up = self.clock.now().after(RESCUE_TIME);
+
+        while !client.has_left() && self.clock.now() < give_up {
+            let read = self.read_records(resource, KeyState::is_conclusive, Voters::Sound);
+            complete_or(&read, |records| records.inspect.answered().len() >= read.quorum.needed()).await;
+            let (state, candidates) = read
+                .with(|it| (KeyState::of(&it.inspect, read.quorum), KeyState::candidates(&it.inspect, read.quorum)));
+
+            if !candidates.iter().any(|(found, _)| found.grant() == record.grant()) {
+                return false;
+            }
+            if let Some(KeyState::Adopted(state)) = state {
+                let is_confirmed = state.is_chosen() || self.confirm_for_repair(resource, &record).await.is_some();
+                return is_confirmed && !state.shows_release() && self.set.grant_delay().is_none();
+            }
+            Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() }.rescue();
+            sleep(REPAIR_DELAY).await;
+        }
+        false
     }
 
     /// Runs `waiting`, and times out a silent minority of the attempt's votes after `node_timeout_ms`.
@@ -310,10 +340,10 @@ impl Coordinator {
     /// Deletes the records of a failed attempt to acquire an adopted lock. Returns true if the attempt certainly had no
     /// effect: no other client has read its records on a quorum and confirmed them as a held lock, or ever will.
     /// `members_change` says that a membership change is in progress, which is then waited for first.
-    async fn withdraw_unconfirmed(&self, mut attempt: Attempt, members_change: bool) -> bool {
+    async fn withdraw_unconfirmed(&self, attempt: &mut Attempt, members_change: bool) -> bool {
         let resource = &attempt.key.resource;
         let round = &attempt.key.round;
-        let may_hold = may_hold(&attempt);
+        let may_hold = may_hold(attempt);
         if may_hold.len() < round.quorum.needed() {
             return true;
         }

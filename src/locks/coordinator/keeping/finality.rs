@@ -74,21 +74,21 @@ impl Coordinator {
 
     /// Completes an attempt that has won its locks, some of them by take-over.
     pub(crate) async fn revoke_repairs(&self, attempt: &Attempt) -> Result<(), NoQuorum> {
-        let taken_over = || attempt.keys().filter(|key| key.round.took_over());
         let mut revoked = self.revoke_claims(attempt, |vote| vote.left().is_some()).await;
         if revoked.is_err() {
             // A granter has failed since. Another member can stand in if it has no previous token.
-            taken_over().for_each(|key| self.follow_up(key, &attempt.token));
             revoked = self.revoke_claims(attempt, |vote| vote != RepairVote::Related).await;
         }
         revoked?;
 
-        taken_over().for_each(|key| self.announce_break(&key.resource));
+        attempt.keys().filter(|key| key.round.took_over()).for_each(|key| self.announce_break(&key.resource));
         Ok(())
     }
 
     async fn revoke_claims(&self, attempt: &Attempt, may_stand_in: fn(RepairVote) -> bool) -> Result<(), NoQuorum> {
         let rounds = attempt.keys().filter(|key| key.round.took_over()).map(|key| {
+            // This gives it a head start on a release through another proxy.
+            self.follow_up(key, &attempt.token);
             let granted = key.round.granted();
             let timeout = self.attempt_timeout(key.round.window.ttl);
             let confirms = move |node, vote| granted.contains(node) || may_stand_in(vote);
