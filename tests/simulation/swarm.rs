@@ -117,6 +117,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (149_502, "a proxy wakes with two requests, and the first one's client has left"),
         (185_028, "a release through a partly cut-off proxy races with a take-over's follow-up"),
         (185_676, "a rival confirms an adopted attempt whose deciding vote is lost"),
+        (227_457, "an RLOCK and an RMLOCK are both favourites, and each attempt waits for a slow member"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -108,7 +108,9 @@ struct KeyHistory {
 impl Race {
     /// Handles an attempt that was not granted. `order` has the members in an order on which all contenders agree.
     pub fn handle_attempt(&mut self, survey: &mut Survey, order: &[NodeId], random: u64) -> RaceStep {
-        let is_favourite = self.is_favourite(survey, order);
+        // Two favourites whose attempts wait for a silent member would overlap after any spread.
+        let is_stalemate = self.times_favourite > 0 && survey.may_have_timed_out();
+        let is_favourite = self.is_favourite(survey, order) && !is_stalemate;
         if self.is_refused(survey) {
             self.splits = 0;
             self.times_favourite = 0;
@@ -236,7 +238,11 @@ impl Survey {
     fn pace(&self) -> Duration {
         let took = self.ended.since(self.began);
         let usual = self.round_trip.min(2 * took + PACE_MARGIN).max(TICK);
-        if took < PROMPT_REPLY / 2 { usual.max(took) } else { usual }
+        if self.may_have_timed_out() { usual } else { usual.max(took) }
+    }
+
+    fn may_have_timed_out(&self) -> bool {
+        self.ended.since(self.began) >= PROMPT_REPLY / 2
     }
 }
 

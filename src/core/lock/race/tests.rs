@@ -40,6 +40,17 @@ fn only_the_contender_with_the_first_member_retries_promptly() {
 }
 
 #[test]
+fn favourite_gives_way_after_a_retry_that_has_timed_out() {
+    let mut race = Race::default();
+    assert_eq!(race.attempt(".a?", 0), RaceStep::Attempt(R / 4));
+    assert_eq!(race.clone().attempt(".b?", 100), RaceStep::Attempt(R / 4));
+
+    let mut slow = Survey { ended: Moment::from_micros(600_000), ..survey(".b?", 100) };
+    let order: Vec<NodeId> = slow.quorum.nodes().collect();
+    assert_eq!(race.handle_attempt(&mut slow, &order, 0), RaceStep::Read(R));
+}
+
+#[test]
 fn member_with_a_record_seen_before_is_skipped() {
     let mut race = Race::default();
     assert_eq!(race.attempt("x.a", 0), RaceStep::Read(R));
