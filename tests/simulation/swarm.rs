@@ -118,6 +118,9 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (185_028, "a release through a partly cut-off proxy races with a take-over's follow-up"),
         (185_676, "a rival confirms an adopted attempt whose deciding vote is lost"),
         (227_457, "an RLOCK and an RMLOCK are both favourites, and each attempt waits for a slow member"),
+        (241_377, "a cut-off proxy's late notices list a writer that has left, for two keys"),
+        (246_243, "a rival preempts an adopted release on one of a bare majority, and completes it"),
+        (253_206, "an old snapshot brings back a refuted clock step"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::acquire::Holder;
 use super::adopted_record::{AdoptedRecord, KEY_BLOCKER};
 use super::inspect::{InspectTally, InspectVote};
-use super::tally::{NodeId, Quorum};
+use super::tally::{NodeId, NodeSet, Quorum};
 
 /// Who holds the key of an adopted lock, according to a quorum. A time to live of `None` means that the key has no
 /// expiry.
@@ -91,7 +91,7 @@ impl KeyState {
     /// A proxy of version 0.2 or 0.3 renews a lock by writing the client's value with a new random suffix, so its
     /// records with the same value may belong to this acquisition.
     pub fn rules_out(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> bool {
-        Self::lacking(inspect, quorum, record) >= quorum.denying()
+        Self::lacking(inspect, quorum, record).len() >= quorum.denying()
     }
 
     /// Returns the latest record of each acquisition that may be held, and its time to live.
@@ -110,14 +110,15 @@ impl KeyState {
         let grants = records.chunk_by(|(one, _), (other, _)| one.grant() == other.grant());
         let candidate = |replicas: &[(AdoptedRecord, Duration)]| {
             let latest = replicas.last()?;
-            let lacking = Self::lacking(inspect, quorum, &latest.0);
+            let lacking = Self::lacking(inspect, quorum, &latest.0).len();
             let may_be_held = lacking < quorum.denying() && replicas.len() + lacking >= quorum.needed();
             may_be_held.then(|| latest.clone())
         };
         grants.filter_map(candidate).collect()
     }
 
-    fn lacking(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> usize {
+    /// Returns the members that are known to lack the acquisition to which `record` belongs.
+    pub fn lacking(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> NodeSet {
         let may_be_same = |other: AdoptedRecord| {
             other.grant() == record.grant()
                 || other.as_bytes() == KEY_BLOCKER.as_bytes()
@@ -128,7 +129,7 @@ impl KeyState {
             InspectVote::Held(..) | InspectVote::Free => true,
             InspectVote::Quarantined | InspectVote::Unknown => false,
         };
-        quorum.nodes().filter(lacks).count()
+        quorum.nodes().filter(lacks).collect()
     }
 
     /// Whether the replies in `inspect` already determine the key's state. While the primaries' records of one

@@ -61,6 +61,10 @@ impl Doubt {
 }
 
 impl KnownClock {
+    pub(super) fn was_refuted(&self, span: StepSpan) -> bool {
+        self.refuted.is_some_and(|refuted| refuted.union(span) == refuted)
+    }
+
     pub(super) fn add_doubt(&mut self, span: StepSpan) {
         let doubt = self.doubt.get_or_insert(Doubt { span, is_refuted: false, ignored_until: self.ignored_until });
         doubt.span = doubt.span.union(span);
@@ -79,7 +83,7 @@ impl Membership {
         let Some(StepReport { span, is_refuted, .. }) = report else { return };
         if is_refuted {
             clock.refuted = Some(span);
-        } else if clock.refuted.is_some_and(|refuted| refuted.union(span) == refuted) {
+        } else if clock.was_refuted(span) {
             clock.to_refute = Some(span);
             self.has_changed = true;
         }

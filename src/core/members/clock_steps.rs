@@ -120,7 +120,10 @@ impl Membership {
 
     /// Records the step that the server `run` stores. A handshake must report it before its first probe.
     pub fn inherit_step(&mut self, node: NodeId, run: &str, step: StoredStep, now: Moment) {
-        if self.peers[node.index()].run.as_deref().map(process_of) != Some(process_of(run)) {
+        let peer = &self.peers[node.index()];
+        let is_new_process = peer.run.as_deref().map(process_of) != Some(process_of(run));
+        let is_refuted = step.span.is_some_and(|span| peer.clock.was_refuted(span));
+        if is_new_process && !is_refuted {
             self.bind(node, step, now);
         }
     }

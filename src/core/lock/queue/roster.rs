@@ -341,7 +341,9 @@ impl Roster {
     fn watch(&mut self, now: Moment) {
         let first = self.first_blocker(now).map(|peer| peer.listing.sender);
         if first != self.watched.map(|(sender, _)| sender) {
-            let expected_at = if self.is_released { now } else { now.after(QUEUE_ANNOUNCE_INTERVAL) };
+            // A new waiter counts the silence so far, or one for several keys would wait it out for each.
+            let silent_since = if self.watched.is_none() { self.active_at } else { now };
+            let expected_at = if self.is_released { now } else { silent_since.after(QUEUE_ANNOUNCE_INTERVAL).max(now) };
             self.watched = first.map(|sender| (sender, expected_at));
         }
     }

@@ -66,7 +66,8 @@ enum Unaccepted {
     Split(NoQuorum),
     /// A change of the members voided the first votes, and the write failed when it was repeated.
     Voided(NoQuorum),
-    NoQuorum(NoQuorum),
+    /// Only these members have applied it.
+    NoQuorum(NoQuorum, NodeSet),
 }
 
 /// Whether a quorum has answered, and the silent members would complete a quorum with those that have `applied` a write.
@@ -88,6 +89,14 @@ impl Source<'_> {
             Self::Read(read) => read.with(|records| records.asked),
             Self::LastWrite(_, at) => at,
         }
+    }
+
+    /// Whether the other members that have the grant of `record` are no quorum, as when it is on a bare majority. Every
+    /// later proposal then adopts what `members` have accepted.
+    fn is_in_every_quorum(self, members: NodeSet, record: &AdoptedRecord) -> bool {
+        let Self::Read(read) = self else { return false };
+        let lacking = read.with(|records| KeyState::lacking(&records.inspect, read.quorum, record));
+        !members.is_empty() && members.union(lacking).len() >= read.quorum.denying()
     }
 
     /// Whether every member has had the record, by the votes that have arrived by now.
@@ -213,11 +222,14 @@ impl Coordinator {
                     }
                     Ok(None) => Proposed::Lost,
                     Err(Unaccepted::Split(_)) => self.finish_release(resource, record).await,
+                    Err(Unaccepted::NoQuorum(_, applied)) if source.is_in_every_quorum(applied, latest) => {
+                        self.finish_release(resource, record).await
+                    }
                     // A rival has found the release on a quorum, and has deleted the records.
                     Err(Unaccepted::Voided(_)) if Box::pin(self.has_ended(resource, &record)).await => {
                         Proposed::Chosen(None)
                     }
-                    Err(Unaccepted::Voided(reason) | Unaccepted::NoQuorum(reason)) => {
+                    Err(Unaccepted::Voided(reason) | Unaccepted::NoQuorum(reason, _)) => {
                         Proposed::unknown(reason, record, None)
                     }
                 }
@@ -255,7 +267,7 @@ impl Coordinator {
                 self.finish_renewal(resource, record, renewed_on, (window, expiry)).await
             }
             Ok(None) => Proposed::Lost,
-            Err(Unaccepted::Split(reason) | Unaccepted::Voided(reason) | Unaccepted::NoQuorum(reason)) => {
+            Err(Unaccepted::Split(reason) | Unaccepted::Voided(reason) | Unaccepted::NoQuorum(reason, _)) => {
                 Proposed::unknown(reason, record, Some((window, expiry)))
             }
         }
@@ -399,7 +411,7 @@ impl Coordinator {
                 let is_split = round.with(|votes| is_split(votes.applied, votes.answered(), round.quorum));
                 return Err(match (is_split, is_first) {
                     (true, _) => Unaccepted::Split(reason),
-                    (false, true) => Unaccepted::NoQuorum(reason),
+                    (false, true) => Unaccepted::NoQuorum(reason, round.with(|votes| votes.applied)),
                     (false, false) => Unaccepted::Voided(reason),
                 });
             }
