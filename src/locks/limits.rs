@@ -55,6 +55,8 @@ pub const LOSS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub const GRACE_COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of locks under repair or queued for it. A lock beyond that is repaired after a later renewal.
 pub const REPAIRS: usize = 1_000_000;
+/// Fewer repairs than this are not the cause of a backlog, and do not wait for its end.
+pub const BULK_REPAIRS: usize = 1_000;
 /// Number of recent releases that are remembered, to spare their locks a repair. It is far above the number of locks
 /// whose last vote a stalled primary can hold back, and takes 1 MB.
 pub const REPAIR_RELEASES: usize = 262_144;

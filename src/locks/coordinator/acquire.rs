@@ -34,8 +34,8 @@ use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{Binding, ValidityWindow};
 use crate::lock::queue::Rank;
 use crate::lock::{
-    AcquireVerdict, DeleteReason, Fence, FenceNumber, Moment, NodeId, NodeSet, RaiseVote, Resource, Token, Ttl,
-    Validity,
+    AcquireVerdict, AcquireVote, DeleteReason, Fence, FenceNumber, Holder, Moment, NodeId, NodeSet, RaiseVote,
+    Resource, Token, Ttl, Validity,
 };
 use crate::primary::{Ticket, WallClock, operation};
 
@@ -182,7 +182,38 @@ impl Coordinator {
                 node.submit(read.into(), attempt.timeout);
             }
         }
-        self.decide_late(attempt, client).await
+        let decided = self.decide_late(attempt, client).await;
+
+        // After a granter's failure, a lock on a bare majority needs the vote of a member that lacks it.
+        if let Decided::Split(rounds) = &decided
+            && self.may_be_own(request, rounds).await
+            && !client.has_left()
+        {
+            return Box::pin(self.decide_late(self.start_attempt(request, AttemptOptions::default()), client)).await;
+        }
+        decided
+    }
+
+    /// Whether the request's owner has a record of each key, which the silent members would make a quorum.
+    async fn may_be_own(&self, request: &AcquireRequest, rounds: &[Arc<AcquireRound>]) -> bool {
+        let is_own = |holder: &Holder| matches!(holder, Holder::Value(record) if request.successor().is_some_and(|it| it.signed(record)));
+
+        for round in rounds {
+            let holders = || {
+                round.quorum.nodes().filter_map(|node| match round.vote(node)? {
+                    AcquireVote::Held(holder) => Some(holder),
+                    _ => None,
+                })
+            };
+            let is_denied = || holders().filter(|it| !is_own(it)).count() >= round.quorum.denying();
+            if !is_denied() && round.report().0.len() < round.quorum.needed() {
+                let _ = timeout(self.rules.node_timeout, round.complete()).await;
+            }
+            if is_denied() || !holders().any(|it| is_own(&it)) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Creates an attempt with a new token, without sending anything. The lock's validity is counted from now. `number`

@@ -37,6 +37,23 @@ fn a_bare_majority_is_renewed_and_released_without_a_granter() {
 }
 
 #[test]
+fn a_bare_majority_is_taken_over_without_a_granter_while_others_wait() {
+    for failure in [Stop(B, Crash, EVER), Isolate(B, EVER)] {
+        for wait in [0, 300] {
+            let owner = Client { owner: Some(0), ..HOLDER };
+            let events = [
+                (10, Run(Client { wait: 8_000, ..ONCE })),
+                (1_000, failure.clone()),
+                (3_000, Run(Client { wait, ..owner })),
+            ];
+            expect(&routine(6_000, without(C, 0, owner)).and(events), |world| {
+                world.storing_at(2_900) & C != C && world.granted_at(2).is_some()
+            });
+        }
+    }
+}
+
+#[test]
 fn a_restart_waits_for_the_repair_of_a_dead_proxys_lock() {
     for kind in [Kind::Plain, Kind::Shared, Kind::Adopted] {
         let schedule = routine(20_000, without(C, 0, Client { kind, ..HOLDER }));

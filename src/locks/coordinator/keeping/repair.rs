@@ -17,7 +17,9 @@ use xxhash_rust::xxh64::xxh64;
 
 use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{ClientPresence, Coordinator};
-use crate::limits::{ADMISSION_QUEUE_MIN, REPAIR_DELAY, REPAIR_RELEASES, REPAIR_RETRY_TIME, REPAIRS, RESCUE_TIME};
+use crate::limits::{
+    ADMISSION_QUEUE_MIN, BULK_REPAIRS, REPAIR_DELAY, REPAIR_RELEASES, REPAIR_RETRY_TIME, REPAIRS, RESCUE_TIME,
+};
 use crate::lock::{
     AdoptedRecord, InspectTally, KeyState, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairTally, RepairVote,
     Resource, SafetyBounds, Sighting, Token,
@@ -206,7 +208,9 @@ impl Repairable {
     }
 
     fn is_held_back(&self, targets: NodeSet) -> bool {
-        self.coordinator.repairs.held_back.0.available_permits() == 0 || self.lags_behind_quorum(targets)
+        let Repairs { count, held_back, .. } = &self.coordinator.repairs;
+        let has_queue = held_back.0.available_permits() == 0;
+        count.load(Ordering::Relaxed) >= BULK_REPAIRS && (has_queue || self.lags_behind_quorum(targets))
     }
 
     /// Admission control protects only a quorum. A member that lacks every lock has the most work, and would fall behind
