@@ -19,6 +19,7 @@ use crate::net::Tcp;
 
 /// The settings of [`Primaries`](crate::set::Primaries).
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent settings")]
 pub struct PrimariesConfig {
     pub primaries: Vec<PrimaryAddress>,
     /// A primary that is also the upstream is not refilled.
