@@ -168,8 +168,8 @@ impl Coordinator {
         })
     }
 
-    /// Tries to take over locks that the request's `OWNER` already holds. The keys are read instead of set, so a free
-    /// lock is not acquired.
+    /// Tries to take over locks that the request's `OWNER` already holds. The keys are read instead of set, so a lock
+    /// that is known to be free is not acquired.
     pub(super) async fn try_take_over(self: &Arc<Self>, request: &AcquireRequest, client: &ClientPresence) -> Decided {
         if let Some(permits) = request.kind.permits() {
             return self.take_over_own_permit(request, permits, client).await;
