@@ -37,7 +37,7 @@ pub(crate) struct Repairs {
     /// All repairs share the primaries with the clients as if they were one more client.
     presence: ClientPresence,
     turns: Turns,
-    /// The queue of new repairs whose target has fallen behind.
+    /// A second queue, so that the repair of a whole primary does not hold up those of new locks.
     bulk_turns: Turns,
     /// The steps that wait for a member to catch up. New repairs join only a few at a time, so those under way finish first.
     held_back: Turns,
@@ -107,6 +107,10 @@ impl Repairs {
         if self.count.load(Ordering::SeqCst) > 0 {
             self.with(|running| running.remove(&name(resource, token)));
         }
+    }
+
+    fn are_many(&self) -> bool {
+        self.count.load(Ordering::Relaxed) >= BULK_REPAIRS
     }
 
     fn with<R>(&self, change: impl FnOnce(&mut HashMap<Name, Registered>) -> R) -> R {
@@ -199,38 +203,27 @@ impl Repairable {
 
     /// Like `take_turn`, for work that may concern every lock of the `targets`.
     pub(super) async fn take_bulk_turn(&self, targets: NodeSet) {
-        self.take_turn().await;
-        if self.is_held_back(targets) {
-            let _turn = self.coordinator.repairs.bulk_turns.0.acquire().await;
-            Box::pin(self.let_catch_up(targets)).await;
-            Box::pin(self.take_turn()).await;
+        let repairs = &self.coordinator.repairs;
+        if !repairs.are_many() {
+            return self.take_turn().await;
         }
-    }
 
-    fn is_held_back(&self, targets: NodeSet) -> bool {
-        let Repairs { count, held_back, .. } = &self.coordinator.repairs;
-        let has_queue = held_back.0.available_permits() == 0;
-        count.load(Ordering::Relaxed) >= BULK_REPAIRS && (has_queue || self.lags_behind_quorum(targets))
+        let _turn = repairs.bulk_turns.0.acquire().await;
+        Box::pin(self.let_catch_up(targets)).await;
+        Box::pin(self.take_turn()).await;
     }
 
     /// Admission control protects only a quorum. A member that lacks every lock has the most work, and would fall behind
     /// until its repairs time out and its copies miss their renewals.
     async fn let_catch_up(&self, targets: NodeSet) {
-        let _turn = self.coordinator.repairs.held_back.0.acquire().await;
+        let Coordinator { nodes, repairs, .. } = &*self.coordinator;
+        let _turn = repairs.held_back.0.acquire().await;
 
         // A member that never catches up is still repaired, slowly.
         let give_up = Instant::now() + SafetyBounds::PROMPT;
-        while self.lags_behind_quorum(targets) && Instant::now() < give_up {
+        while targets.iter().any(|node| nodes[node.index()].is_backlogged()) && Instant::now() < give_up {
             sleep(REPAIR_DELAY / 10).await;
         }
-    }
-
-    fn lags_behind_quorum(&self, targets: NodeSet) -> bool {
-        let quorum = self.coordinator.quorum();
-        let nodes = self.coordinator.nodes(quorum);
-        let behind: NodeSet = nodes.filter_map(|(id, node)| node.is_backlogged().then_some(id)).collect();
-
-        !behind.intersection(targets).is_empty() && quorum.total() - behind.len() >= quorum.needed()
     }
 
     async fn ask(&self, nodes: NodeSet, step: RepairStep, id: i64) -> RepairTally {
@@ -525,7 +518,7 @@ impl Repair {
     async fn outwait_releases(&self) {
         sleep(self.bounds().remote_release()).await;
         if let Occasion::Renewal(missing) = self.occasion
-            && self.lock.is_held_back(missing)
+            && self.lock.coordinator.repairs.are_many()
         {
             self.lock.let_catch_up(missing).await;
         }
