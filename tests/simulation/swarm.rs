@@ -121,6 +121,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (241_377, "a cut-off proxy's late notices list a writer that has left, for two keys"),
         (246_243, "a rival preempts an adopted release on one of a bare majority, and completes it"),
         (253_206, "an old snapshot brings back a refuted clock step"),
+        (289_962, "the second scan before a restart waits for a stray too"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

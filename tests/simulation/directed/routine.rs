@@ -47,9 +47,20 @@ fn a_bare_majority_is_taken_over_without_a_granter_while_others_wait() {
                 (3_000, Run(Client { wait, ..owner })),
             ];
             expect(&routine(6_000, without(C, 0, owner)).and(events), |world| {
-                world.storing_at(2_900) & C != C && world.granted_at(2).is_some()
+                world.storing_at(2_900) & C != C && world.granted_at(3).is_some_and(|at| at > 3_000)
             });
         }
+    }
+}
+
+#[test]
+fn a_permit_on_a_bare_majority_is_taken_over_while_others_wait() {
+    for failure in [Stop(B, Crash, EVER), Isolate(B, EVER)] {
+        let other = Client { kind: Kind::Permit, wait: 8_000, ..HOLDER };
+        let owner = Client { owner: Some(0), wait: 0, ..other };
+        let others = [300, 400, 500, 600].map(|at| (at, Run(other)));
+        let schedule = routine(6_000, without(C, 0, owner)).and(others).and([(1_000, failure), (3_000, Run(owner))]);
+        expect(&schedule, |world| world.granted_at(5).is_none() && world.granted_at(6).is_some_and(|at| at > 3_000));
     }
 }
 

@@ -23,6 +23,8 @@ use crate::set::health::{Cause, Obstacle};
 const LOG_TARGET: &str = "redlock_proxy::coordinator::restart";
 const LOGGED_LOCKS: usize = 10;
 const PAUSE: Duration = REPAIR_DELAY.saturating_mul(3);
+/// For how long scans are repeated. Copies outlast their originals, so many expiring locks leave strays all the time.
+const RESCAN_TIME: Duration = SafetyBounds::ROUND.saturating_mul(3);
 
 /// A lock that is on some members only.
 struct Uneven {
@@ -34,12 +36,17 @@ struct Uneven {
 impl Coordinator {
     /// `RPRIMARIES CHECK`: returns the obstacles to a restart.
     pub async fn check_restart(self: &Arc<Self>, primaries: &Primaries) -> Vec<Obstacle> {
-        let (obstacles, has_awaited_stray) = self.scan_and_repair(primaries).await;
-        // Meanwhile, strays may have kept locks that are newer than the scan off their members.
-        if has_awaited_stray && obstacles.iter().all(|obstacle| obstacle.cause != Cause::Unrepaired) {
-            return self.scan_and_repair(primaries).await.0;
+        let mut last_scan = None;
+        loop {
+            let (obstacles, has_awaited_stray) = self.scan_and_repair(primaries).await;
+            let now = self.clock.now();
+
+            // Meanwhile, strays may have kept locks that are newer than the scan off their members.
+            let is_stale = has_awaited_stray && obstacles.iter().all(|obstacle| obstacle.cause != Cause::Unrepaired);
+            if !is_stale || now > *last_scan.get_or_insert(now.after(RESCAN_TIME)) {
+                return obstacles;
+            }
         }
-        obstacles
     }
 
     /// Also returns whether it has found a stray in two reads.
