@@ -60,7 +60,9 @@ fn a_permit_on_a_bare_majority_is_taken_over_while_others_wait() {
         let owner = Client { owner: Some(0), wait: 0, ..other };
         let others = [300, 400, 500, 600].map(|at| (at, Run(other)));
         let schedule = routine(6_000, without(C, 0, owner)).and(others).and([(1_000, failure), (3_000, Run(owner))]);
-        expect(&schedule, |world| world.granted_at(5).is_none() && world.granted_at(6).is_some_and(|at| at > 3_000));
+        expect(&schedule, |world| {
+            world.granted_at(5).is_none_or(|at| at >= 6_000) && world.granted_at(6).is_some_and(|at| at > 3_000)
+        });
     }
 }
 

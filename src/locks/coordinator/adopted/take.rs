@@ -361,8 +361,15 @@ impl Coordinator {
         let release =
             self.submit_release_within(resource, &attempt.token, DeleteReason::Undelivered, self.late_timeout());
         attempt.kept = true;
-        self.await_rest(&release, None).await;
-        may_hold.without(release.with(ReleaseTally::deleted)).len() < round.quorum.needed()
+
+        // The member that has made the attempt time out would delay the request once more.
+        let is_void = |release: &ReleaseTally| may_hold.without(release.deleted()).len() < round.quorum.needed();
+        tokio::select! {
+            biased;
+            () = self.await_rest(&release, None) => {}
+            () = complete_or(&release, is_void) => {}
+        }
+        release.with(is_void)
     }
 }
 
