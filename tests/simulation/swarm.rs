@@ -123,6 +123,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (253_206, "an old snapshot brings back a refuted clock step"),
         (289_962, "the second scan before a restart waits for a stray too"),
         (302_520, "each attempt at an adopted lock, and its withdrawal, wait for a slow granter"),
+        (315_087, "a cut-off site's take-over arrives after its lock's release"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -19,9 +19,12 @@ impl World {
     pub(super) fn check_finality(&mut self, key: Key) {
         let lock = &self.ledger.locks[&key];
         let set = &self.truth.sets[lock.set];
-        // A routine world is judged by its replies. No proxy can keep a `SET` in flight from arriving.
+        // A routine world is judged by its replies. No proxy can keep a grant's own write in flight from arriving.
         let is_delayed = |grant: usize, copy: &Record| {
-            self.setup.is_routine && copy.is_from("acquire") && self.ledger.grants[grant].ended <= Some(copy.from)
+            // For an adopted lock, that script makes promises.
+            let is_take_over = copy.is_from("take_over") && Token::value_in(&copy.value).is_none();
+            let is_own_write = copy.is_from("acquire") || is_take_over;
+            self.setup.is_routine && is_own_write && self.ledger.grants[grant].ended <= Some(copy.from)
         };
         let counts = |grant, copy: &Record| set.listed.has(copy.server % MEMBERS) && !is_delayed(grant, copy);
         let is_on_quorum = |grant| self.copies(grant, key).filter(|it| counts(grant, it)).count() >= set.majority();
