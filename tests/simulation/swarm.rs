@@ -124,6 +124,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (289_962, "the second scan before a restart waits for a stray too"),
         (302_520, "each attempt at an adopted lock, and its withdrawal, wait for a slow granter"),
         (315_087, "a cut-off site's take-over arrives after its lock's release"),
+        (320_121, "a member is cut off between the two rounds of a take-over with WAIT"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

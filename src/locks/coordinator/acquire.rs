@@ -354,22 +354,17 @@ impl Coordinator {
         AcquireVerdict::Granted
     }
 
-    fn take_over_records(
-        &self,
-        Attempt { token, timeout, .. }: &Attempt,
-        key: &KeyAttempt,
-        found: Vec<(NodeId, Bytes)>,
-    ) {
+    fn take_over_records(&self, attempt: &Attempt, key: &KeyAttempt, found: Vec<(NodeId, Bytes)>) {
         let ttl = key.round.window.ttl;
         let nodes = found.iter().map(|(id, _)| *id).collect();
         let number = key.round.number_for_take_over(nodes, || self.fence_clock());
         for (id, found) in found {
             let resource = key.resource.clone();
-            let token = token.clone();
+            let token = attempt.token.clone();
             let ticket = key.round.take_over_ticket(id);
             let raise = number.map(|number| self.raise(number, key.round.raise_ticket(id)));
             let take_over = operation::TakeOver { resource, found: found[..].into(), token, ttl, raise, ticket };
-            self.nodes[id.index()].submit(take_over.into(), *timeout);
+            self.nodes[id.index()].submit(take_over.into(), attempt.further_timeout());
         }
     }
 
@@ -395,17 +390,11 @@ impl Coordinator {
 
     /// Asks `nodes`, which granted the lock, to raise its fencing counter to `number`, after no quorum accepted a lower
     /// number.
-    fn retry_raise(
-        &self,
-        Attempt { token, timeout, .. }: &Attempt,
-        key: &KeyAttempt,
-        number: FenceNumber,
-        nodes: NodeSet,
-    ) {
+    fn retry_raise(&self, attempt: &Attempt, key: &KeyAttempt, number: FenceNumber, nodes: NodeSet) {
         for id in nodes.iter() {
             let raise = self.raise(number, key.round.raise_retry_ticket(id, number));
-            let raise = operation::Raise { resource: key.resource.clone(), token: token.clone(), raise };
-            self.nodes[id.index()].submit(raise.into(), *timeout);
+            let raise = operation::Raise { resource: key.resource.clone(), token: attempt.token.clone(), raise };
+            self.nodes[id.index()].submit(raise.into(), attempt.further_timeout());
         }
     }
 
@@ -500,7 +489,7 @@ pub(crate) struct Attempt {
     first: bool,
     /// How long the request has waited in a queue.
     pub(super) waited_ms: u32,
-    /// How long each of its requests waits for a vote.
+    /// How long its first requests wait for a vote.
     timeout: Duration,
 }
 
@@ -519,6 +508,14 @@ impl Attempt {
 
     pub(super) fn rounds(&self) -> Rounds {
         self.keys().map(|key| Arc::clone(&key.round)).collect()
+    }
+
+    /// The timeout of a take-over or a repeated raise. It may go to a bare majority, whose first votes have shown how fast
+    /// they are. If one of them fails now, the attempt must not use up the whole of a `WAIT`.
+    fn further_timeout(&self) -> Duration {
+        let Coordinator { clock, rules, .. } = &*self.coordinator;
+        let elapsed = clock.now().since(self.key.round.window.started);
+        self.timeout.min(rules.node_timeout + 2 * elapsed)
     }
 
     /// Returns what the attempt must do next and for which key: finish, take over, or retry with a higher fencing

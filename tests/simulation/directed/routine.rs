@@ -66,6 +66,23 @@ fn a_permit_on_a_bare_majority_is_taken_over_while_others_wait() {
     }
 }
 
+/// The take-over goes to B and C, since A's vote comes later.
+#[test]
+fn a_take_over_outlives_a_failure_between_its_rounds() {
+    for kind in [Kind::Plain, Kind::Fenced, Kind::Permit] {
+        let owner = Client { kind, owner: Some(0), wait: 5_000, ..HOLDER };
+        for delay in 0..16 {
+            let events = [
+                (0, Slow(PROXIES, A, 40, EVER)),
+                (0, Run(owner)),
+                (1_000, Run(owner)),
+                (1_000 + delay, Isolate(C, EVER)),
+            ];
+            expect(&routine(7_000, events), |world| world.granted_at(2).is_some_and(|at| (1_000..2_500).contains(&at)));
+        }
+    }
+}
+
 #[test]
 fn a_restart_waits_for_the_repair_of_a_dead_proxys_lock() {
     for kind in [Kind::Plain, Kind::Shared, Kind::Adopted] {
