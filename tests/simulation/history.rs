@@ -40,7 +40,8 @@ pub(crate) fn capture_logs() {
     INSTALLED.call_once(|| {
         let logs = tracing_subscriber::fmt::layer().without_time().with_target(false).with_ansi(false);
         let is_recording = dynamic_filter_fn(|_, _| HISTORY.with_borrow(Option::is_some));
-        let logs = logs.with_writer(|| Log).with_filter(LevelFilter::INFO.and(is_recording));
+        let level = std::env::var("REDLOCK_LEVEL").map_or(LevelFilter::INFO, |it| it.parse().expect("a log level"));
+        let logs = logs.with_writer(|| Log).with_filter(level.and(is_recording));
         tracing_subscriber::registry().with(logs).with(crate::transitions::collector()).init();
     });
 }

@@ -125,6 +125,8 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (302_520, "each attempt at an adopted lock, and its withdrawal, wait for a slow granter"),
         (315_087, "a cut-off site's take-over arrives after its lock's release"),
         (320_121, "a member is cut off between the two rounds of a take-over with WAIT"),
+        (321_102, "a dead proxy has left both an owner's waiter and its turn behind"),
+        (340_371, "a dead proxy has left a writer's sign behind"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

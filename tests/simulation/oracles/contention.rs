@@ -3,6 +3,7 @@
 use redlock_locks::limits::ATTEMPTS_DEFAULT;
 use redlock_locks::lock::Token;
 
+use super::promptness::SIGN;
 use super::records::Record;
 use super::truth::PATIENCE;
 use super::{Excuse, Key, Lock, Oracle, Reply, Request, Standing};
@@ -76,13 +77,7 @@ impl World {
         let is_disturbed =
             request.absent != NONE || self.recent_steps(process.settings.set).next().is_some() || self.service_time > 0;
         let allowed = LASTING + 200 + 12 * request.round_trip + if is_disturbed { 3 * PATIENCE } else { 0 };
-        let is_dropped = |(_, it): (usize, &Request)| {
-            let has_failed = self.processes[it.process].has_failed(it.asked, it.answered);
-            (it.reply == Reply::Dropped || has_failed) && it.has_owner_of(request)
-        };
-        let awaits_turn =
-            request.client.kind == Kind::Permit && self.ledger.requests_for(request.client.lock).any(is_dropped);
-        let allowed = allowed + if awaits_turn { 2 * process.settings.node_timeout } else { 0 };
+        let allowed = allowed + self.stale_turn(request);
         let took = self.now - request.asked;
         // A frozen proxy answers when it wakes.
         let is_timed = wait > 0 && !process.has_failed(request.asked, self.now);
@@ -94,6 +89,18 @@ impl World {
                 format!("request {id} waits {took} ms instead of {wait}"),
             );
         }
+    }
+
+    /// Returns for how long a request for a permit may wait for the turn that its owner has left at a failed proxy.
+    pub(super) fn stale_turn(&self, request: &Request) -> Ms {
+        let is_dropped = |(_, it): (usize, &Request)| {
+            let has_failed = self.processes[it.process].has_failed(it.asked, it.answered);
+            (it.reply == Reply::Dropped || has_failed) && it.has_owner_of(request)
+        };
+        let awaits_turn = request.client.kind == Kind::Permit
+            && request.client.owner.is_some()
+            && self.ledger.requests_for(request.client.lock).any(is_dropped);
+        if awaits_turn { 2 * self.processes[request.process].settings.node_timeout } else { 0 }
     }
 
     /// Returns when the first of the retries that lead to a request arrived. `counts` selects the failures.
@@ -242,6 +249,7 @@ impl World {
             let is_unheard = |it: &Request| if it.lacks_notices || null.lacks_notices { 2 * PATIENCE } else { 0 };
             let excuse = Excuse::first([
                 (blocks(&|key| self.was_held(null, key) || self.met_failing_winner(null, key)), Excuse::FailingWinner),
+                (self.met_orphaned_sign(null), Excuse::Orphan),
                 (
                     blocks(&|key| self.was_held(null, key) || self.was_blocked(null, key, is_lasting)),
                     Excuse::LastingRecords,
@@ -299,6 +307,18 @@ impl World {
         records
             .filter(|it| self.ledger.grant_of(&it.value).is_none() && Token::keys_of(&it.value) == 1)
             .any(is_on_majority)
+    }
+
+    /// Whether a reader may have met the sign of a writer that had waited for a second when its proxy failed.
+    fn met_orphaned_sign(&self, null: &Request) -> bool {
+        let has_left_sign = |(_, writer): (usize, &Request)| {
+            let signed = writer.asked + 1_000;
+            let has_signed = writer.client.wait > 0 && writer.conflicts_with(null) && signed <= writer.answered;
+            let has_failed = self.processes[writer.process].has_failed(signed, writer.answered.min(null.answered));
+            has_signed && has_failed && null.overlaps(signed, writer.answered.saturating_add(SIGN))
+        };
+        null.client.kind == Kind::Shared
+            && null.client.locks().flat_map(|lock| self.ledger.requests_for(lock)).any(has_left_sign)
     }
 
     /// `lag` is the time that the news of a waiter's arrival or departure may take.

@@ -11,7 +11,7 @@ use crate::world::{Process, World};
 const NOTICING: Ms = 1_600;
 const ROUND_TRIPS: u64 = 12;
 /// A dead writer's sign keeps readers out for this long.
-const SIGN: Ms = 3_000;
+pub(super) const SIGN: Ms = 3_000;
 const FIRST_TURN: Ms = 250;
 
 impl World {
@@ -20,7 +20,7 @@ impl World {
         let request = &self.ledger.requests[id];
         let set = self.processes[request.process].settings.set;
         let can_grant = can_grant && !self.has_stale_round_trip(&self.processes[request.process]);
-        let allowed = NOTICING + ROUND_TRIPS * request.round_trip + self.held_back(set);
+        let allowed = NOTICING + ROUND_TRIPS * request.round_trip + self.held_back(set) + self.stale_turn(request);
         if can_grant && self.now <= request.asked.max(request.blocked_at) + allowed {
             return;
         }
