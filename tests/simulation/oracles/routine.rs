@@ -6,6 +6,7 @@
 use redlock_locks::lock::Token;
 use redlock_locks::set::health::{Cause, Obstacle};
 
+use super::contention::LASTING;
 use super::records::Record;
 use super::{Excuse, Key, Lock, Oracle, Reply};
 use crate::clients::{Ending, Kind};
@@ -46,7 +47,7 @@ impl World {
         let Call { name, lock, process, asked, .. } = call;
         let excuse = Excuse::first([
             (self.processes[process].has_failed(asked, self.now), Excuse::OwnProxyFailed),
-            (self.has_orphan(lock, asked), Excuse::Orphan),
+            (self.has_orphan(lock, asked) || self.has_crashed_holders_record(call), Excuse::Orphan),
         ]);
         let outcome = error.map_or("too late", String::as_str);
         self.judge(
@@ -110,6 +111,21 @@ impl World {
         let has_orphan = self.ledger.locks.keys().any(|key| self.has_orphan(key.lock, began + DELAY));
         let excuse = (names_locks && has_orphan).then_some(Excuse::Orphan);
         self.judge(Oracle::Restart, None, excuse, format!("`primaries --wait` does not return: {obstacles:?}"));
+    }
+
+    /// Whether a record has outlasted its crashed holder's validity, for long enough to explain how late `call` is.
+    fn has_crashed_holders_record(&self, call: Call) -> bool {
+        let records = self.ledger.locks.get(&Key::of(call.lock)).into_iter().flat_map(Lock::all_records);
+        let mut lasting = records.filter(|it| {
+            it.until > call.asked + LASTING && self.has_time(Call { asked: it.until.min(self.now), ..call })
+        });
+        lasting.any(|record| {
+            self.ledger.grant_of(&record.value).is_some_and(|id| {
+                let grant = &self.ledger.grants[id];
+                let has_crashed = self.ledger.request_of(id).client.ending == Ending::Close && grant.ended.is_none();
+                has_crashed && (1..call.asked).contains(&grant.until)
+            })
+        })
     }
 
     /// Whether a key that this lock's clients need has had an orphan's record at some time since `since`.
