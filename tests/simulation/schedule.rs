@@ -103,6 +103,8 @@ pub(crate) enum Event {
     FillDisk(Hosts, Ms),
     /// These servers evict keys if they may, and otherwise refuse half of the writes.
     FillMemory(Hosts, Ms),
+    /// These servers answer reads, and refuse every write.
+    RefuseWrites(Hosts, Ms),
     /// Steps their clocks by this many milliseconds.
     Step(Hosts, i64),
     /// From now on, every server runs this many commands a second.

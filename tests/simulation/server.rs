@@ -86,6 +86,8 @@ pub(crate) struct Server {
     pub(crate) master: Option<(String, String)>,
     pub(crate) has_replica: bool,
     pub(crate) is_disk_full: bool,
+    /// Whether `min-replicas-to-write` refuses the current command.
+    pub(crate) lacks_replicas: bool,
     /// Unix time at the world's start, in microseconds, plus all steps since.
     pub(crate) clock_offset: u64,
     pub(crate) clock_rate: u64,
@@ -128,7 +130,9 @@ impl Server {
 
     /// `port` is the one that the client uses for every server.
     pub(crate) fn execute(&mut self, command: &Command<'_>, port: u16) -> Answer {
-        (self.store.refusal, self.store.is_clustered) = (self.refusal(), self.is_clustered);
+        self.store.refusal =
+            self.refusal().or(self.lacks_replicas.then_some("NOREPLICAS Not enough good replicas to write."));
+        self.store.is_clustered = self.is_clustered;
         match (&command.words[..], self.product) {
             _ if self.is_clustered && spans_slots(command.keys()) => error(CROSSSLOT),
             ([b"EVAL", source, ..], _) => {

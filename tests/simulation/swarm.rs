@@ -7,8 +7,10 @@ use std::sync::Mutex;
 use support::from_environment;
 
 use crate::generator::{generate, is_routine};
+use crate::hosts::B;
 use crate::oracles::Verdict;
 use crate::report::explain;
+use crate::schedule::Event;
 use crate::world::run;
 use crate::{history, transitions};
 
@@ -130,6 +132,22 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (351_894, "a clock step has prolonged a crashed holder's record, and the next holder's granter fails"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
+    }
+}
+
+/// Unlike other failed members, this one still shows its records. Few of the generated worlds have one.
+#[test]
+fn routine_worlds_survive_a_member_that_refuses_writes() {
+    for seed in seeds(60).filter(|seed| is_routine(*seed)) {
+        let mut schedule = generate(seed);
+        for (_, event) in &mut schedule.events {
+            if let Event::Alone(_, failure) = event {
+                **failure = Event::RefuseWrites(B, 4_000);
+            }
+        }
+        if let Some(violation) = run(&schedule).verdict.violations.first() {
+            panic!("{}", explain(&schedule, violation));
+        }
     }
 }
 

@@ -82,6 +82,7 @@ pub(crate) struct World {
 pub(crate) struct Condition {
     pub(crate) disk_full_until: Ms,
     pub(crate) memory_full_until: Ms,
+    pub(crate) refuses_writes_until: Ms,
     /// When it will have run all requests so far, in microseconds.
     pub(crate) idle_at: u64,
 }

@@ -209,7 +209,8 @@ impl Coordinator {
             if !is_denied() && round.report().0.len() < round.quorum.needed() {
                 let _ = timeout(self.rules.node_timeout, round.complete()).await;
             }
-            if is_denied() || !holders().any(|it| is_own(&it)) {
+            let has_own = !round.granted().is_empty() || holders().any(|it| is_own(&it));
+            if is_denied() || !has_own {
                 return false;
             }
         }

@@ -155,13 +155,13 @@ impl Coordinator {
     /// Reads the key on all primaries. Returns once the replies determine its state, or every primary has replied or
     /// timed out.
     async fn read_key(&self, resource: &Resource) -> Arc<SingleRound<Records>> {
-        let read = self.submit_read(resource);
+        let read = self.submit_read(resource, NodeSet::EMPTY);
         self.await_verdict(&read, None).await;
         read
     }
 
-    fn submit_read(&self, resource: &Resource) -> Arc<SingleRound<Records>> {
-        self.read_records_within(resource, KeyState::is_conclusive, Voters::Sound, self.late_timeout())
+    fn submit_read(&self, resource: &Resource, ignored: NodeSet) -> Arc<SingleRound<Records>> {
+        self.read_records_within(resource, KeyState::is_conclusive, Voters::Sound, ignored, self.late_timeout())
     }
 
     /// Returns the error for a round that is no longer awaited.
@@ -197,6 +197,8 @@ struct Execution<'a> {
     /// was first seen. Used to detect that the writer has stalled. `None` until the command has had to wait.
     obstacle: Option<(Vec<Bytes>, Moment)>,
     candidates: Candidates,
+    /// The members that have the grant, but refuse writes. They count as silent, which leaves it on a [`minority`].
+    read_only: NodeSet,
     /// The guard of this proxy's mutex for the lock key, or `None` while it is not held. It is taken before the first
     /// Paxos proposal, so that this proxy's clients do not preempt each other's proposals.
     guard: Option<KeyGuard<'a>>,
@@ -236,6 +238,7 @@ impl<'a> Execution<'a> {
             membership_backoff: MembershipBackoff::default(),
             obstacle: None,
             candidates: Candidates::default(),
+            read_only: NodeSet::EMPTY,
             guard: None,
             refusal: None,
             registered: None,
@@ -546,6 +549,11 @@ impl<'a> Execution<'a> {
                 }
                 Ok(evaluated.map(|evaluated| Served { evaluated, lock }))
             }
+            Proposed::Refused(members) => {
+                self.read_only = members;
+                self.guard = None;
+                self.pause().await.map(|()| None)
+            }
             Proposed::Lost if evaluated.is_none() => self.give_way().await.map(|()| None),
             Proposed::Lost => self.pause().await.map(|()| None),
         }
@@ -631,6 +639,11 @@ impl<'a> Execution<'a> {
     /// takes too long.
     async fn wait_for_conclusion(&mut self, read: &SingleRound<Records>) -> Tried {
         let answered = read.with(|records| records.inspect.answered());
+        if answered.len() < read.quorum.needed() && !self.read_only.is_empty() {
+            self.read_only = NodeSet::EMPTY;
+            return Ok(None);
+        }
+
         let reason = self.coordinator.explain_round(read);
         if reason.is_transient() {
             return if self.membership_backoff.pause().await { Ok(None) } else { Err(Unserved::NotRun(reason)) };

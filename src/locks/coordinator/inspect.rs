@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::{ClientPresence, Coordinator};
 use crate::limits::PRIMARIES;
 use crate::lock::{
-    Holder, InspectTally, InspectVote, LockMode, LockState, Moment, NodeId, Quorum, Readers, ReadersVote, Resource,
-    Token,
+    Holder, InspectTally, InspectVote, LockMode, LockState, Moment, NodeId, NodeSet, Quorum, Readers, ReadersVote,
+    Resource, Token,
 };
 use crate::primary::{Count, SingleRound, Voters, operation};
 
@@ -51,6 +51,8 @@ pub(super) struct Records {
     pub(super) asked: Moment,
     is_enough: IsEnough,
     voters: Voters,
+    /// The members that count as silent.
+    ignored: NodeSet,
 }
 
 /// A predicate that returns true when a read needs no further replies.
@@ -60,7 +62,7 @@ impl Count for Records {
     type Vote = InspectVote;
 
     fn count(&mut self, node: NodeId, vote: InspectVote, quorum: Quorum) -> bool {
-        self.inspect.handle_vote(node, vote);
+        self.inspect.handle_vote(node, if self.ignored.contains(node) { InspectVote::Unknown } else { vote });
         (self.is_enough)(&self.inspect, quorum)
     }
 
@@ -131,7 +133,7 @@ impl Coordinator {
         is_enough: IsEnough,
         voters: Voters,
     ) -> Arc<SingleRound<Records>> {
-        self.read_records_within(resource, is_enough, voters, self.rules.node_timeout)
+        self.read_records_within(resource, is_enough, voters, NodeSet::EMPTY, self.rules.node_timeout)
     }
 
     pub(super) fn read_records_within(
@@ -139,10 +141,16 @@ impl Coordinator {
         resource: &Resource,
         is_enough: IsEnough,
         voters: Voters,
+        ignored: NodeSet,
         timeout: Duration,
     ) -> Arc<SingleRound<Records>> {
-        let records =
-            |quorum| Records { inspect: InspectTally::new(quorum), asked: self.clock.now(), is_enough, voters };
+        let records = |quorum| Records {
+            inspect: InspectTally::new(quorum),
+            asked: self.clock.now(),
+            is_enough,
+            voters,
+            ignored,
+        };
         self.submit_to_all(records, timeout, |ticket| operation::Inspect { resource: resource.clone(), ticket })
     }
 

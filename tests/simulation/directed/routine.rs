@@ -4,7 +4,9 @@ use super::{HOLDER, ONCE, expect, rival, without};
 use crate::clients::{Client, Kind, Renewal};
 use crate::hosts::{A, ABC, B, C, P0, P1, P2, PROXIES};
 use crate::oracles::Oracle;
-use crate::schedule::Event::{Alone, Call, ChangeMembers, Cut, Freeze, Isolate, Pause, Run, Slow, Start, Step, Stop};
+use crate::schedule::Event::{
+    Alone, Call, ChangeMembers, Cut, Freeze, Isolate, Pause, RefuseWrites, Run, Slow, Start, Step, Stop,
+};
 use crate::schedule::How::{Crash, Wipe};
 use crate::schedule::{EVER, Event, Ms, Schedule};
 
@@ -24,6 +26,7 @@ fn a_bare_majority_is_renewed_and_released_without_a_granter() {
         Stop(B, Wipe, 300),
         Stop(B, Crash, EVER),
         Isolate(B, EVER),
+        RefuseWrites(B, EVER),
         Call(B, "FLUSHALL"),
         Slow(PROXIES, B, 4_000, EVER),
     ];
@@ -38,7 +41,7 @@ fn a_bare_majority_is_renewed_and_released_without_a_granter() {
 
 #[test]
 fn a_bare_majority_is_taken_over_without_a_granter_while_others_wait() {
-    for failure in [Stop(B, Crash, EVER), Isolate(B, EVER)] {
+    for failure in [Stop(B, Crash, EVER), Isolate(B, EVER), RefuseWrites(B, EVER)] {
         for wait in [0, 300] {
             let owner = Client { owner: Some(0), ..HOLDER };
             let events = [
@@ -55,7 +58,7 @@ fn a_bare_majority_is_taken_over_without_a_granter_while_others_wait() {
 
 #[test]
 fn a_permit_on_a_bare_majority_is_taken_over_while_others_wait() {
-    for failure in [Stop(B, Crash, EVER), Isolate(B, EVER)] {
+    for failure in [Stop(B, Crash, EVER), Isolate(B, EVER), RefuseWrites(B, EVER)] {
         let other = Client { kind: Kind::Permit, wait: 8_000, ..HOLDER };
         let owner = Client { owner: Some(0), wait: 0, ..other };
         let others = [300, 400, 500, 600].map(|at| (at, Run(other)));

@@ -48,14 +48,15 @@ fn all(setup: &Setup) -> [(usize, Trouble); 26] {
 }
 
 /// Returns the troubles that are one failure, or one step of an operator's procedure.
-fn single() -> [(usize, Trouble); 15] {
+fn single() -> [(usize, Trouble); 16] {
     [
         (8, |it| Event::Stop(it.member(), it.how(), it.outage())),
         (2, |it| Event::Call(it.member(), "FLUSHALL")),
         (3, |it| Event::Isolate(it.member(), it.outage())),
         (3, |it| Event::Cut(it.proxies(), it.member(), it.outage())),
         (2, |it| Event::Slow(it.proxies, it.member(), it.random.pick(&[100, 600, 2_000]), it.outage())),
-        (2, |it| Event::FillMemory(it.member(), it.outage())),
+        (1, |it| Event::FillMemory(it.member(), it.outage())),
+        (1, |it| Event::RefuseWrites(it.member(), it.outage())),
         (2, |it| Event::Failover(it.member(), it.random.pick(&[Old::Stops, Old::Follows]))),
         (2, |it| Event::Step(it.member(), it.random.pick(&[-3_000, 300, 1_500, 20_000, 3_600_000]))),
         (3, |it| Event::Stop(it.proxy(), it.how(), it.outage())),

@@ -60,6 +60,9 @@ impl World {
             Event::FillMemory(servers, lasts) => {
                 self.running(servers).iter().for_each(|host| self.fill(host, now + lasts));
             }
+            Event::RefuseWrites(servers, lasts) => {
+                self.locate(servers).iter().for_each(|host| self.conditions[host].refuses_writes_until = now + lasts);
+            }
             Event::Step(servers, by) => self.step(self.locate(servers), by),
             Event::Throttle(rate) => self.service_time = 1_000_000 / rate,
             Event::Failover(members, old) => self.locate(members).iter().for_each(|master| self.fail_over(master, old)),
@@ -190,6 +193,7 @@ impl World {
         (0..self.processes.len()).for_each(|process| self.thaw(process));
         for (condition, server) in self.conditions.iter_mut().zip(&self.servers) {
             condition.memory_full_until = 0;
+            condition.refuses_writes_until = 0;
             if server.config.saves_periodically || server.file.saves_periodically {
                 condition.disk_full_until = 0;
             }

@@ -35,7 +35,10 @@ async fn fail(event: Event) {
         | Event::Isolate(hosts, lasts)
         | Event::Freeze(hosts, lasts)
         | Event::Pause(hosts, lasts) => (hosts, lasts),
-        Event::Cut(.., lasts) | Event::Slow(.., lasts) | Event::FillMemory(_, lasts) => (NONE, lasts),
+        Event::Cut(.., lasts)
+        | Event::Slow(.., lasts)
+        | Event::FillMemory(_, lasts)
+        | Event::RefuseWrites(_, lasts) => (NONE, lasts),
         _ => (NONE, 0),
     };
 

@@ -85,6 +85,7 @@ impl World {
             condition.idle_at = condition.idle_at.max(now * 1_000) + self.service_time * locks.max(1) as u64;
         }
         self.servers[host].store.is_full = now < condition.memory_full_until && self.random.percent(50);
+        self.servers[host].lacks_replicas = now < condition.refuses_writes_until;
         // What a replica has got from its master is not this command's doing.
         self.mirror(host, None);
         let answer = self.server(host).execute(command, port);
@@ -96,6 +97,7 @@ impl World {
     /// Runs a command of someone other than a proxy.
     pub(crate) fn call(&mut self, host: Host, command: &Command<'_>) -> Answer {
         self.servers[host].store.is_full = false;
+        self.servers[host].lacks_replicas = false;
         let answer = self.server(host).execute(command, FIRST_PORT);
         if !matches!(answer, Answer::Error(_)) {
             self.note_command(host, None, command);

@@ -161,7 +161,7 @@ impl Execution<'_> {
     pub(super) async fn read(&mut self) -> Arc<SingleRound<Records>> {
         let coordinator = self.coordinator;
         let resource = &self.code.resource;
-        let read = coordinator.submit_read(resource);
+        let read = coordinator.submit_read(resource, self.read_only);
         let asked = read.with(|records| records.asked);
         let is_slow = || coordinator.clock.now().since(asked) > coordinator.prompt_time();
 

@@ -30,7 +30,7 @@ use crate::lock::{
     AdoptedRecord, DeleteReason, GrantState, Holder, InspectVote, KeyState, Moment, NodeId, NodeSet, Quorum,
     ReleaseTally, ReleaseVerdict, Resource, Revision, Sighting, TakeOverVote, Token, Ttl,
 };
-use crate::primary::{Count, SingleRound, operation};
+use crate::primary::{Count, SingleRound, operation, writes};
 
 /// The change that a Paxos proposal makes to the latest version of a held adopted lock.
 pub(super) enum Proposal {
@@ -51,10 +51,20 @@ pub(super) enum Proposed {
     Chosen(Option<AdoptedLock>),
     /// The Paxos proposal was not accepted and had no effect that a client can observe, so the command may be retried.
     Lost,
+    /// Likewise, because it needs the promise of these members, which refuse writes.
+    Refused(NodeSet),
     Unknown(Box<Unconfirmed>),
 }
 
 impl Proposed {
+    fn unpromised(round: &SingleRound<RevisionTally>, source: Source<'_>, record: &AdoptedRecord) -> Self {
+        let reasons = round.reasons();
+        let refuses = |node: &NodeId| reasons[node.index()].as_ref().and_then(writes::describe).is_some();
+        let refusing: NodeSet = round.quorum.nodes().filter(refuses).collect();
+
+        if source.is_in_every_quorum(refusing, record) { Self::Refused(refusing) } else { Self::Lost }
+    }
+
     fn unknown(reason: NoQuorum, record: AdoptedRecord, renewal: Option<(ValidityWindow, Expiry)>) -> Self {
         Self::Unknown(Box::new(Unconfirmed { reason, record, renewal }))
     }
@@ -175,7 +185,10 @@ impl Coordinator {
         let is_first = latest.accepted() == 0 && !latest.is_released() && matches!(source, Source::Read(_));
         let counters = OptionFuture::from(is_first.then(|| self.read_counters(resource)));
         let (promised, counters) = tokio::join!(self.promise(resource, state, source, ballot, basis), counters);
-        let Some(promised) = promised.map_err(Unserved::NotRun)? else { return Ok(Proposed::Lost) };
+        let promised = match promised.map_err(Unserved::NotRun)? {
+            Ok(promised) => promised,
+            Err(failed) => return Ok(failed),
+        };
         if let Some(counters) = counters.transpose().map_err(Unserved::NotRun)?
             && Box::pin(self.notify_of_grant(resource, latest, &counters)).await.map_err(Unserved::NotRun)?
                 == Notified::GrantIsGone
@@ -310,11 +323,12 @@ impl Coordinator {
             unchanged.take_if(|(earlier, _)| *earlier != ballots);
             let (_, since) = unchanged.get_or_insert((ballots, self.clock.now()));
             let has_stalled = self.clock.now().since(*since) >= self.prompt_time();
-            if (state.is_idle() || has_stalled)
-                && let Proposed::Chosen(_) =
-                    self.propose(resource, &state, Source::Read(&read), Proposal::Confirm, None).await.ok()?
-            {
-                return Some(state.latest().confirmed(state.next_ballot()?));
+            if state.is_idle() || has_stalled {
+                match self.propose(resource, &state, Source::Read(&read), Proposal::Confirm, None).await.ok()? {
+                    Proposed::Chosen(_) => return Some(state.latest().confirmed(state.next_ballot()?)),
+                    Proposed::Refused(_) => return None,
+                    Proposed::Lost | Proposed::Unknown(_) => {}
+                }
             }
             drop(turn);
             tokio::time::sleep(backoff.next_with_full_jitter(self.entropy.jitter())).await;
@@ -322,8 +336,8 @@ impl Coordinator {
         None
     }
 
-    /// Runs Paxos phase 1 (prepare) on an adopted lock. Returns the quorum that has promised `ballot`, if any, and
-    /// fails if too few primaries replied.
+    /// Runs Paxos phase 1 (prepare) on an adopted lock. Returns the quorum that has promised `ballot`, or else the
+    /// result of the proposal. Fails if too few primaries replied.
     async fn promise(
         self: &Arc<Self>,
         resource: &Resource,
@@ -331,7 +345,7 @@ impl Coordinator {
         source: Source<'_>,
         ballot: u32,
         Basis { started, sighting, give_up }: Basis,
-    ) -> Result<Option<NodeSet>, NoQuorum> {
+    ) -> Result<Result<NodeSet, Proposed>, NoQuorum> {
         let usual = state.latest().promising(ballot);
         let records = |node| {
             let found = state.expected_on(node);
@@ -342,7 +356,7 @@ impl Coordinator {
             Some(Revision::Replace { found, record })
         });
         if self.is_applied(&round, give_up).await {
-            return Ok(Some(round.with(|votes| votes.applied)));
+            return Ok(Ok(round.with(|votes| votes.applied)));
         }
         // Behind a balancer, the last write is often outdated. A silent member must not delay the read that follows.
         let is_outdated = matches!(source, Source::LastWrite(..))
@@ -364,7 +378,7 @@ impl Coordinator {
         }
         let reason = self.explain_round(&round);
         if is_outdated || applied.union(rejected).len() >= state.quorum().needed() || reason.is_transient() {
-            Ok(None)
+            Ok(Err(Proposed::unpromised(&round, source, state.latest())))
         } else {
             Err(reason)
         }

@@ -360,7 +360,10 @@ impl Repair {
     async fn restore(&self, read: &SingleRound<RepairTally>, written: NodeSet) -> Option<(Copies, NodeSet)> {
         let Repairable { coordinator, token, .. } = &self.lock;
         let found = read.with(RepairTally::clone);
-        let is_held = found.held_for().is_some();
+        // A granter that refuses writes shows its record, but cannot confirm an adopted lock.
+        let avoids_confirmation =
+            self.is_rescue() && AdoptedRecord::of_token(token).is_some() && !found.lacking().is_empty();
+        let is_held = found.held_for().is_some() && !avoids_confirmation;
         let may_be_held = is_held || self.is_rescue() && found.may_be_held_for().is_some();
         // A blocker or a quarantine may stand for a newer state than a minority's.
         let fillable = |found: &RepairTally| if is_held { found.vacant() } else { found.lacking() };

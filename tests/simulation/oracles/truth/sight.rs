@@ -100,6 +100,7 @@ impl World {
 
         let takes_writes = self.servers[master].refusal().is_none()
             && self.conditions[master].memory_full_until <= self.now
+            && self.conditions[master].refuses_writes_until <= self.now
             && !(self.truth.unsaved.has(master) && self.now < self.conditions[master].disk_full_until);
         self.up.has(master) && path.disturbed_until.max(path.misrouted_until) <= self.now && is_found && takes_writes
     }
