@@ -130,6 +130,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (321_102, "a dead proxy has left both an owner's waiter and its turn behind"),
         (340_371, "a dead proxy has left a writer's sign behind"),
         (351_894, "a clock step has prolonged a crashed holder's record, and the next holder's granter fails"),
+        (364_344, "a proxy's clock stands still between a grant and its reply"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -109,6 +109,7 @@ impl Attempt {
             grant.bind(slots, Binding { notify: false });
         }
         let id = with(|world| world.granted(self.request, &grant));
+        let paused_before = self.proxy.paused_for();
         sleep(client.reply_delay).await;
         let at =
             if canary == Some(Canary::ValidityWithoutElapsed) { grant.started() } else { coordinator.clock().now() };
@@ -124,7 +125,10 @@ impl Attempt {
             coordinator.release_all(&session);
             return Ok(None);
         }
-        Ok(Some(Held { session: is_bound.then(|| (self.proxy.clone(), session)), ..self.rely(id, now() + validity) }))
+
+        // Stricter than a real client, which counts from its request. But a pause is like a delay of the reply.
+        let until = now() + validity - (self.proxy.paused_for() - paused_before);
+        Ok(Some(Held { session: is_bound.then(|| (self.proxy.clone(), session)), ..self.rely(id, until) }))
     }
 
     /// The client counts on its whole ttl from the reply.

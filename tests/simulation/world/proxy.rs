@@ -187,7 +187,12 @@ impl Proxy {
 
     /// Whether a client that pings over this connection would close it.
     pub(crate) fn is_unresponsive(&self) -> bool {
-        self.is_failing() || self.machine.lost() != self.lost
+        self.is_failing() || self.paused_for() > 0
+    }
+
+    /// Returns for how long its clock has stood still since this connection was opened.
+    pub(crate) fn paused_for(&self) -> Ms {
+        self.machine.lost() - self.lost
     }
 
     pub(crate) fn has_ended(&self) -> bool {
