@@ -68,6 +68,8 @@ pub const REPAIR_RETRY_TIME: Duration = Duration::from_secs(1);
 pub const REPAIR_PROPOSALS: usize = 10;
 /// For how long a rescue tries, and a command or `RPRIMARIES CHECK` waits for a repair.
 pub const RESCUE_TIME: Duration = Duration::from_secs(3);
+/// For how long an owner retries the take-over of a lock on a minority. By then, rivals have found its record lasting.
+pub const TAKE_OVER_TIME: Duration = Duration::from_secs(2);
 /// Number of locks that `RPRIMARIES CHECK` reads concurrently.
 pub const CHECKED_LOCKS: usize = 1_024;
 /// Number of round trips that the handshake with a slow primary may take.

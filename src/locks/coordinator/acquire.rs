@@ -32,6 +32,7 @@ use super::{AcquireRequest, ClientPresence, Coordinator, LockSlot, NoQuorum};
 use crate::clock;
 use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{Binding, ValidityWindow};
+use crate::limits::{REPAIR_DELAY, TAKE_OVER_TIME};
 use crate::lock::queue::Rank;
 use crate::lock::{
     AcquireVerdict, AcquireVote, DeleteReason, Fence, FenceNumber, Holder, Moment, NodeId, NodeSet, RaiseVote,
@@ -182,14 +183,21 @@ impl Coordinator {
                 node.submit(read.into(), attempt.timeout);
             }
         }
-        let decided = self.decide_late(attempt, client).await;
+        let give_up = self.clock.now().after(TAKE_OVER_TIME);
+        let mut decided = self.decide_late(attempt, client).await;
+        let mut pause = Duration::ZERO;
 
-        // After a granter's failure, a lock on a bare majority needs the vote of a member that lacks it.
-        if let Decided::Split(rounds) = &decided
+        // After a granter's failure, a lock on a bare majority needs the vote of a member that lacks it. Rivals'
+        // attempts may be in the way there.
+        while let Decided::Split(rounds) = &decided
+            && (pause.is_zero() || self.clock.now() < give_up)
             && self.may_be_own(request, rounds).await
-            && !client.has_left()
         {
-            return Box::pin(self.decide_late(self.start_attempt(request, AttemptOptions::default()), client)).await;
+            tokio::time::sleep(std::mem::replace(&mut pause, REPAIR_DELAY / 2)).await;
+            if client.has_left() {
+                break;
+            }
+            decided = Box::pin(self.decide_late(self.start_attempt(request, AttemptOptions::default()), client)).await;
         }
         decided
     }
@@ -209,7 +217,7 @@ impl Coordinator {
             if !is_denied() && round.report().0.len() < round.quorum.needed() {
                 let _ = timeout(self.rules.node_timeout, round.complete()).await;
             }
-            let has_own = !round.granted().is_empty() || holders().any(|it| is_own(&it));
+            let has_own = round.took_over() && !round.granted().is_empty() || holders().any(|it| is_own(&it));
             if is_denied() || !has_own {
                 return false;
             }

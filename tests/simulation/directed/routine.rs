@@ -57,6 +57,18 @@ fn a_bare_majority_is_taken_over_without_a_granter_while_others_wait() {
 }
 
 #[test]
+fn a_take_over_outlasts_a_rivals_attempt_on_the_third_member() {
+    let owner = Client { owner: Some(0), ..HOLDER };
+    let events = [
+        (10, Run(Client { wait: 8_000, ..ONCE })),
+        (1_000, Stop(B, Crash, EVER)),
+        (2_990, Call(C, "SET lock#0 0123456789012345678901234567890123456789 PX 450")),
+        (3_000, Run(owner)),
+    ];
+    expect(&routine(6_000, without(C, 0, owner)).and(events), |world| world.granted_at(3).is_some_and(|at| at > 3_400));
+}
+
+#[test]
 fn a_permit_on_a_bare_majority_is_taken_over_while_others_wait() {
     for failure in [Stop(B, Crash, EVER), Isolate(B, EVER), RefuseWrites(B, EVER)] {
         let other = Client { kind: Kind::Permit, wait: 8_000, ..HOLDER };

@@ -353,8 +353,10 @@ impl Coordinator {
             self.log_extension(resource, token, &round, verdict);
             let should_retry = verdict == ExtendVerdict::NoQuorum
                 && match within {
-                    Some(within) => Box::pin(self.pause_before_retry(ttl, within)).await,
-                    None => self.explain(round.report()).is_transient() && membership_backoff.pause().await,
+                    Some(within) if Box::pin(self.pause_before_retry(ttl, within)).await => true,
+                    // A drain ends those retries, but not the brief ones that a plain extension gets.
+                    Some(within) if !self.queues.is_closed() || self.clock.now() >= within.deadline => false,
+                    _ => self.explain(round.report()).is_transient() && membership_backoff.pause().await,
                 };
             if !should_retry {
                 return (round, verdict);
