@@ -51,6 +51,7 @@ pub(super) struct Transcript(pub(super) Vec<Received>);
 ///
 /// Afterwards every connection is half-closed and read to EOF. Returns an error if a reply or the EOF never arrives.
 pub(super) async fn play(script: &Script, address: &str, server: &Server, cut: Cut) -> Result<Transcript, String> {
+    let can_stall = stalls_after_blocking(server).await;
     empty(server).await;
     let mut connections = Vec::new();
     for _ in 0..script.connections {
@@ -60,6 +61,7 @@ pub(super) async fn play(script: &Script, address: &str, server: &Server, cut: C
         let location = || format!("step {} of \"{}\" to {address}, {cut:?}", number + 1, script.name);
         match step {
             Step::Send { connection, bytes, replies } => {
+                let cut = if can_stall && may_block(bytes) { Cut::Whole } else { cut };
                 connections[*connection].send(bytes, cut).await;
                 connections[*connection].receive(*replies, location).await?;
             }
@@ -80,6 +82,21 @@ pub(super) async fn play(script: &Script, address: &str, server: &Server, cut: C
         received.push(connection.close(script.is_masked).await);
     }
     Ok(Transcript(received))
+}
+
+/// Valkey 9 before 9.1.2 never runs a request whose beginning it has read together with a blocking command, and whose
+/// end arrives while that blocks: <https://github.com/valkey-io/valkey/pull/4531>.
+async fn stalls_after_blocking(server: &Server) -> bool {
+    let version = server.info("valkey_version").await.unwrap_or_default();
+    version.starts_with("9.0.") || ["9.1.0", "9.1.1"].contains(&version.as_str())
+}
+
+fn may_block(requests: &[u8]) -> bool {
+    const PREFIXES: [&str; 6] = ["BLPOP", "BRPOP", "BLM", "BZ", "WAIT", "BLOCK"];
+    let begins_with = |word: &[u8], prefix: &str| {
+        word.get(..prefix.len()).is_some_and(|it| it.eq_ignore_ascii_case(prefix.as_bytes()))
+    };
+    requests.split(u8::is_ascii_whitespace).any(|word| PREFIXES.iter().any(|prefix| begins_with(word, prefix)))
 }
 
 /// Resets all server state that a test's commands can observe. Errors are ignored: a server that rejects one of the
