@@ -223,6 +223,9 @@ impl Connection {
         }
         clock::read_once(|| {
             while let Some(answer) = next()? {
+                if let Answer::Error(error) = &answer {
+                    self.probe_if_demoted(error, now);
+                }
                 match self.pipeline.answered(answer) {
                     Ok(false) => {}
                     Ok(true) => self.settle_batch()?,
@@ -234,6 +237,14 @@ impl Connection {
         })?;
         self.publish_load();
         Ok(())
+    }
+
+    /// A demoted server soon has its new master's data, so its reads must not count until the next periodic probe.
+    #[cold]
+    fn probe_if_demoted(&mut self, error: &[u8], now: Instant) {
+        if classify(error) == NoVoteReason::ReadOnly && self.link.settings.write_refusal.get().is_none() {
+            self.next_probe = now;
+        }
     }
 
     /// Casts a failure vote for each operation whose deadline has passed. [Suspends](Self::is_suspended) the connection
