@@ -146,9 +146,9 @@ impl PermitsSeen {
         self.holders(number).filter(Option::is_none).count() >= quorum.needed()
     }
 
-    /// Returns the number of permits that a quorum has reported free.
-    pub fn free(&self, quorum: Quorum) -> usize {
-        self.numbers().filter(|number| self.is_free(*number, quorum)).count()
+    /// Returns the permits that a quorum has reported free.
+    pub fn free(&self, quorum: Quorum) -> impl Iterator<Item = u16> {
+        self.numbers().filter(move |number| self.is_free(*number, quorum))
     }
 
     /// Returns whether at least half of the permits that were read will still be free after one more is acquired. A

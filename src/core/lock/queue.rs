@@ -331,7 +331,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     pub fn close(&mut self) {
         for waiter in self.waiters.values() {
             self.woken.push(waiter.handle.clone());
-            record_departure(&mut self.lines, waiter, QUEUE_POSITION_TTL, self.context.now);
+            record_departure(&mut self.lines, waiter, QUEUE_POSITION_TTL, &mut self.context);
         }
         self.context.is_closed = true;
         self.sync_where(|_, _| true);
@@ -495,7 +495,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
         // Closing the queues has published all places.
         let is_news = !self.context.is_closed || kept_for.is_zero();
-        if is_news && let Some(departure) = record_departure(&mut self.lines, &waiter, kept_for, self.context.now) {
+        if is_news && let Some(departure) = record_departure(&mut self.lines, &waiter, kept_for, &mut self.context) {
             self.handle_departure(departure);
         }
         self.sync_all(&waiter.names);
@@ -610,15 +610,17 @@ fn record_departure<W, E: Clone>(
     lines: &mut BTreeMap<Name, Box<Line<E>>>,
     waiter: &Waiter<W>,
     kept_for: Duration,
-    now: Moment,
+    context: &mut Context,
 ) -> Option<Departure> {
     let Listed { owner, arrival, .. } = waiter.rank.listed;
+    let owner = owner?;
     // A grant also uses up the places of the owner's abandoned requests, of which a cut-off proxy may tell only later.
-    let arrival = if kept_for.is_zero() { arrival.max(waiter.arrival) } else { arrival };
-    let departure = Departure { owner: owner?, arrival, kept_for };
+    // The waiter's own arrival is no bound for them: a young proxy's clock lags until its first notice.
+    let arrival = if kept_for.is_zero() { context.arrival() } else { arrival };
+    let departure = Departure { owner, arrival, kept_for };
     for name in waiter.names.iter() {
         if let Some(remote) = lines.get_mut(name).and_then(|line| line.remote.as_mut()) {
-            remote.roster.handle_departure(departure, now);
+            remote.roster.handle_departure(departure, context.now);
         }
     }
     Some(departure)

@@ -84,6 +84,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             match self.timers.pop_first() {
                 Some((_, Timer::Waiter(id))) => self.handle_waiter_timer(id),
                 Some((_, Timer::Line(name))) => {
+                    self.requeue_stranded(&name);
                     self.lines.get_mut(&name).into_iter().for_each(|it| it.handle_timeout(&name, &mut self.context));
                     self.sync(&name);
                 }
@@ -208,6 +209,17 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     pub fn handle_unsubscribed(&mut self, node: NodeId) {
         self.context.subscribed.remove(node);
+    }
+
+    /// A retry loses the place that it has taken from the listing of a proxy that is passed over.
+    fn requeue_stranded(&mut self, name: &Name) {
+        let Some(roster) = self.lines.get(name).and_then(|line| line.roster()) else { return };
+        for (owner, arrival) in roster.stranded(self.context.now).collect::<Vec<_>>() {
+            let retries = self.of_owner(owner).filter(|it| it.rank.listed.arrival == arrival.just_after());
+            for (id, own_arrival) in retries.map(|it| (it.rank.id, it.arrival)).collect::<Vec<_>>() {
+                self.relocate(id, owner, own_arrival);
+            }
+        }
     }
 
     fn handle_older_proxy(&mut self) {

@@ -148,6 +148,10 @@ impl Roster {
         self.peers.arrival_of(owner, now)
     }
 
+    pub(super) fn stranded(&self, now: Moment) -> impl Iterator<Item = (OwnerHash, Arrival)> {
+        self.peers.stranded(now)
+    }
+
     /// Whether it keeps a place that has had its grant, as the notice of a proxy that was frozen may.
     pub(super) fn is_outdated(&self, departure: &Departure) -> bool {
         !departure.kept_for.is_zero() && self.peers.is_used(departure.owner, departure.arrival)
@@ -179,7 +183,8 @@ impl Roster {
         let mut listed = self.sent.iter().flat_map(|(listing, _)| &listing.first);
         let matters = !departure.kept_for.is_zero()
             || listed.any(|waiter| waiter.owner == Some(departure.owner))
-            || self.arrival_of(departure.owner, now).is_some();
+            || self.arrival_of(departure.owner, now).is_some()
+            || self.stranded(now).any(|(owner, _)| owner == departure.owner);
         if matters && self.next.departures.len() < ROSTER_POSITIONS {
             self.next.departures.push(departure);
             self.owe(Owed::Change);
@@ -300,7 +305,7 @@ impl Roster {
 
         // The first proxy would have sent a heartbeat, so all are gone, or this one has missed notices.
         self.next.wants_summary |= self.waiters(now) > 0;
-        self.peers.forget(now, |_| true);
+        self.peers.forget_listings();
         self.notice_due(senders, now).is_some() || self.peers.kept(now).next().is_some()
     }
 

@@ -42,6 +42,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     /// Returns the worst obstacle among a request's keys.
     pub fn obstacle(&self, keys: &[Resource], rank: Rank) -> Obstacle<E> {
+        // A waiter may have moved since it was given `rank`, and would be in its own way.
+        let rank = self.rank(rank.id).unwrap_or(rank);
         let mut worst = Obstacle::None;
         for name in keys.iter().map(|key| rank.listed.access.name(key)) {
             let older_writer =
@@ -58,6 +60,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     /// Returns whether another proxy still had an earlier waiter after the request `began`. If not, may call the roll.
     pub fn confirm_waiter(&mut self, keys: &[Resource], rank: Rank, began: Moment) -> bool {
+        let rank = self.rank(rank.id).unwrap_or(rank);
         let now = self.context.now;
         let since = began.after(self.context.round_trip);
         for name in keys.iter().map(|key| rank.listed.access.name(key)) {

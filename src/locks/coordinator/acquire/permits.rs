@@ -157,7 +157,7 @@ impl Coordinator {
         };
         let quorum = self.quorum();
         let mut seen = PermitsSeen::default();
-        let mut free = 0;
+        let mut owed = reserved;
         let waiters = if self.queues.knows_waiters() { self.all_waiters(request.resource()) } else { 0 };
         let mut parts = permits.parts(self.entropy.jitter()).peekable();
         while let Some(numbers) = parts.next() {
@@ -172,9 +172,13 @@ impl Coordinator {
             {
                 return Ok(Some((own, seen)));
             }
+            let free = seen.free(quorum).count();
             if reserved > 0 {
-                free += seen.free(quorum);
-                if free <= reserved {
+                // All requests leave the same permits, or two of them could each leave the one that the other takes.
+                skipped.extend(seen.free(quorum).take(owed));
+                let has_surplus = free > owed;
+                owed = owed.saturating_sub(free);
+                if !has_surplus {
                     continue;
                 }
             }
@@ -182,7 +186,7 @@ impl Coordinator {
                 skipped.extend(seen.held(quorum).into_iter().map(|(number, _)| number));
             }
             // Waiters choose scarce permits by their rank, so that they do not collide.
-            let pick = if seen.free(quorum) <= waiters { reserved as u64 } else { self.entropy.jitter() };
+            let pick = if free <= waiters { 0 } else { self.entropy.jitter() };
             match seen.choose(None, &skipped, pick) {
                 PermitChoice::Try(number) => return Ok(Some((number, seen))),
                 PermitChoice::Split => return Ok(seen.contested(&skipped).map(|number| (number, seen))),

@@ -13,8 +13,11 @@ use super::queues::Queues;
 use crate::coordinator::Coordinator;
 use crate::lock::queue::{CURRENT_PROXIES, Name, OlderNotice};
 use crate::lock::{NodeId, Resource, SafetyBounds};
+use crate::log::text;
 use crate::primary::operation::Announce;
 use crate::primary::{Notice, NoticeKind, NoticeReceiver};
+
+const LOG_TARGET: &str = "redlock_proxy::coordinator::notices";
 
 impl Coordinator {
     /// Notifies other proxies that a lock has ended which one of them may still renew. After a data loss, that proxy
@@ -114,7 +117,10 @@ impl NoticeReceiver for Coordinator {
 
         let older = |notice| self.queues.change(|queues| queues.handle_older_notice(&resource, notice, sender, node));
         match kind {
-            NoticeKind::Queue(notice) => self.queues.change(|queues| queues.handle_notice(&resource, &notice)),
+            NoticeKind::Queue(notice) => {
+                tracing::trace!(target: LOG_TARGET, key = text(resource.as_bytes()), ?notice, "queue notice");
+                self.queues.change(|queues| queues.handle_notice(&resource, &notice));
+            }
             NoticeKind::Alive(beat) => self.queues.change(|queues| queues.handle_heartbeat(sender, beat)),
             NoticeKind::Resend(asked) if asked == self.rules.sender => {
                 self.queues.change(Queues::handle_resend_request);

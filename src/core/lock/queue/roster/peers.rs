@@ -3,9 +3,7 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use core::time::Duration;
 
-use crate::limits::{
-    PERMITS, QUEUE_POSITION_TTL, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_PEERS, ROSTER_POSITIONS,
-};
+use crate::limits::{PERMITS, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_PEERS, ROSTER_POSITIONS};
 use crate::lock::queue::Access;
 use crate::lock::queue::notice::{Departure, Listed, Listing, OwnerHash};
 use crate::lock::{Arrival, Moment};
@@ -122,11 +120,12 @@ impl Peers {
     /// Returns the arrival time for a retry of `owner`. While its previous request is listed, the retry is behind that
     /// one, which may have been served a moment ago.
     pub(super) fn arrival_of(&self, owner: OwnerHash, now: Moment) -> Option<Arrival> {
-        let listed = self.by_sender.values().flat_map(|peer| &peer.listing.first);
+        let listed = self.live(now).flat_map(|peer| &peer.listing.first);
         let listed = listed.filter(|waiter| waiter.owner == Some(owner)).map(|waiter| waiter.arrival);
         let kept = self.kept.get(&owner).filter(|(_, until)| now < *until).map(|(arrival, _)| *arrival);
 
-        let is_unused = |arrival: &Arrival| !self.is_used(owner, *arrival);
+        let may_be_used = |arrival: Arrival| self.stranded(now).any(|(other, at)| other == owner && arrival <= at);
+        let is_unused = |arrival: &Arrival| !self.is_used(owner, *arrival) && !may_be_used(*arrival);
         listed.filter(is_unused).min().map(Arrival::just_after).or_else(|| kept.filter(is_unused))
     }
 
@@ -152,22 +151,20 @@ impl Peers {
         kept.map(move |(&owner, &(arrival, until))| Departure { owner, arrival, kept_for: until.since(now) })
     }
 
-    /// Forgets the peers that `is_gone` selects, but keeps their waiters' positions.
-    pub(super) fn forget(&mut self, now: Moment, is_gone: impl Fn(&Peer) -> bool) {
-        let kept = &mut self.kept;
-        self.by_sender.retain(|_, peer| {
-            for waiter in peer.listing.first.iter().filter(|_| is_gone(peer)) {
-                let owner = waiter.owner.filter(|_| kept.len() < ROSTER_POSITIONS);
-                kept.extend(owner.map(|owner| (owner, (waiter.arrival, now.after(QUEUE_POSITION_TTL)))));
-            }
-            !is_gone(peer)
-        });
+    /// The owners that wait at peers which are passed over. Such a peer may have served them before it fell silent.
+    pub(super) fn stranded(&self, now: Moment) -> impl Iterator<Item = (OwnerHash, Arrival)> {
+        let silent = self.by_sender.values().filter(move |peer| peer.answer_by <= now);
+        silent.flat_map(|peer| &peer.listing.first).filter_map(|waiter| Some((waiter.owner?, waiter.arrival)))
+    }
+
+    pub(super) fn forget_listings(&mut self) {
+        self.by_sender.clear();
     }
 
     pub(super) fn sweep(&mut self, now: Moment) {
-        self.forget(now, |peer| {
+        self.by_sender.retain(|_, peer| {
             let life = if peer.listing.count == 0 { REMOTE_WAITER_TTL } else { QUEUE_REFRESH_INTERVAL * 5 / 2 };
-            now >= peer.heard_at.after(life).min(peer.answer_by.after(REMOTE_WAITER_TTL))
+            now < peer.heard_at.after(life).min(peer.answer_by.after(REMOTE_WAITER_TTL))
         });
         self.kept.retain(|_, (_, until)| now < *until);
     }

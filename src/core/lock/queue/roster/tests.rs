@@ -166,11 +166,7 @@ fn bystander_forgets_a_silent_queue() {
     let mut proxies = Proxies::new([vec![], vec![writer(1)]]);
     let (bystander, _) = &mut proxies.all[0];
     assert!(bystander.sweep(&mut Senders::default(), at(3_000)) && bystander.waiters(at(3_000)) == 1);
-    assert!(
-        bystander.sweep(&mut Senders::default(), at(5_000)) && bystander.waiters(at(5_000)) == 0,
-        "only the position is kept"
-    );
-    assert!(!bystander.sweep(&mut Senders::default(), at(15_000)));
+    assert!(!bystander.sweep(&mut Senders::default(), at(5_000)) && bystander.waiters(at(5_000)) == 0);
 }
 
 /// The sender is not expected to repeat its notice until it is first, which its own roll call makes it.
