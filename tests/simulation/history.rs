@@ -80,7 +80,7 @@ struct Log;
 
 impl io::Write for Log {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        note(None, || format!("    log: {:.180}", String::from_utf8_lossy(line).trim()));
+        note(None, || format!("    log: {:.600}", String::from_utf8_lossy(line).trim()));
         Ok(line.len())
     }
 

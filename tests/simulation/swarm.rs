@@ -136,6 +136,8 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (398_094, "a waiter whose time is up moves to its owner's previous place"),
         (404_550, "a demoted granter has its new master's data before the next probe"),
         (406_614, "a proxy freezes before it reports that an owner has been served"),
+        (425_004, "a paused proxy keeps a used place in the line of an RMLOCK's second key"),
+        (425_301, "a cut-off proxy reports such a place late"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

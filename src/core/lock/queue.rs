@@ -15,6 +15,7 @@ mod notice;
 mod outsiders;
 mod remote;
 mod roster;
+mod served;
 mod turns;
 mod vacancy;
 mod view;
@@ -34,6 +35,7 @@ use self::line::{Line, Place, Prospect};
 use self::notice::Departure;
 pub use self::notice::{Listed, OwnerHash, QueueNotice};
 pub use self::outsiders::{CURRENT_PROXIES, OlderNotice};
+use self::served::Served;
 use self::turns::Turns;
 pub use self::vacancy::{Finding, HeldBy, SeenHolder};
 pub use self::view::Summary;
@@ -110,6 +112,7 @@ pub struct Queues<W, E> {
     lines: BTreeMap<Name, Box<Line<E>>>,
     waiters: BTreeMap<WaiterId, Waiter<W>>,
     by_owner: BTreeSet<(OwnerHash, Place)>,
+    served: Served,
     timers: BTreeSet<(Moment, Timer)>,
     context: Context,
     limits: QueueLimits,
@@ -182,6 +185,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             lines: BTreeMap::new(),
             waiters: BTreeMap::new(),
             by_owner: BTreeSet::new(),
+            served: Served::default(),
             timers: BTreeSet::new(),
             context: Context::new(sender, needed),
             limits,
@@ -353,6 +357,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             matches!(waiter.state, State::Lingering(_))
                 && waiter.rank.listed.access == access
                 && *waiter.names == *names
+                && !self.served.has_used(owner, waiter.rank.listed.arrival)
         })
     }
 
@@ -360,7 +365,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     fn kept_arrival(&self, owner: OwnerHash, names: &[Name]) -> Option<Arrival> {
         let queued = self.of_owner(owner).next().map(|waiter| waiter.rank.listed.arrival);
         let kept = self.lines_of(names).filter_map(|line| line.roster()?.arrival_of(owner, self.context.now));
-        kept.chain(queued).min()
+        kept.chain(queued).filter(|place| !self.served.has_used(owner, *place)).min()
     }
 
     fn of_owner(&self, owner: OwnerHash) -> impl Iterator<Item = &Waiter<W>> {
@@ -504,12 +509,12 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     /// Corrects the places of an owner's other requests, which may have arrived before this news.
     fn handle_departure(&mut self, Departure { owner, arrival, kept_for }: Departure) {
         if kept_for.is_zero() {
-            // A place is valid for one grant.
+            self.served.insert(owner, arrival);
             let sharing = self.of_owner(owner).take_while(|it| it.rank.listed.arrival <= arrival.just_after());
             for (id, own_arrival) in sharing.map(|it| (it.rank.id, it.arrival)).collect::<Vec<_>>() {
                 self.relocate(id, owner, own_arrival);
             }
-        } else {
+        } else if !self.served.has_used(owner, arrival) {
             let retry = self.of_owner(owner).next().map(|it| it.rank);
             if let Some(retry) = retry {
                 self.relocate(retry.id, owner, retry.listed.arrival.min(arrival));

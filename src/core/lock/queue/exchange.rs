@@ -238,11 +238,10 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             return;
         }
 
-        let departures: Vec<_> = notice.departures.iter().filter(|it| !remote.roster.is_outdated(it)).collect();
         if notice.is_held && !name.is_semaphore {
             line.handle_remote_grant(&mut self.context);
         }
-        for departure in departures {
+        for departure in &notice.departures {
             self.handle_departure(*departure);
         }
         self.sync(name);

@@ -152,11 +152,6 @@ impl Roster {
         self.peers.stranded(now)
     }
 
-    /// Whether it keeps a place that has had its grant, as the notice of a proxy that was frozen may.
-    pub(super) fn is_outdated(&self, departure: &Departure) -> bool {
-        !departure.kept_for.is_zero() && self.peers.is_used(departure.owner, departure.arrival)
-    }
-
     pub(super) fn set_own(&mut self, own: OwnQueue, now: Moment) {
         if core::mem::replace(&mut self.own, own) != own {
             self.owe(Owed::Change);

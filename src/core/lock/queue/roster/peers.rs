@@ -1,14 +1,12 @@
 //! What the other proxies' notices say about one lock: who waits there, and which positions are kept for a retry.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use crate::limits::{PERMITS, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_PEERS, ROSTER_POSITIONS};
 use crate::lock::queue::Access;
 use crate::lock::queue::notice::{Departure, Listed, Listing, OwnerHash};
 use crate::lock::{Arrival, Moment};
-
-const SERVED: usize = 64;
 
 /// A place in the order of all waiters: the arrival time, and the proxy's ID to break ties.
 pub(super) type Place = (Arrival, u64);
@@ -79,8 +77,6 @@ pub(super) struct Peers {
     by_sender: BTreeMap<u64, Peer>,
     /// The arrival times of waiters that have left any proxy, and until when they are kept.
     kept: BTreeMap<OwnerHash, (Arrival, Moment)>,
-    /// The latest waiters that were served. A proxy that was frozen or cut off may still report their previous places.
-    served: VecDeque<(OwnerHash, Arrival)>,
 }
 
 impl Peers {
@@ -125,20 +121,13 @@ impl Peers {
         let kept = self.kept.get(&owner).filter(|(_, until)| now < *until).map(|(arrival, _)| *arrival);
 
         let may_be_used = |arrival: Arrival| self.stranded(now).any(|(other, at)| other == owner && arrival <= at);
-        let is_unused = |arrival: &Arrival| !self.is_used(owner, *arrival) && !may_be_used(*arrival);
-        listed.filter(is_unused).min().map(Arrival::just_after).or_else(|| kept.filter(is_unused))
-    }
-
-    pub(super) fn is_used(&self, owner: OwnerHash, arrival: Arrival) -> bool {
-        self.served.iter().any(|(other, at)| *other == owner && arrival <= *at)
+        listed.min().map(Arrival::just_after).or_else(|| kept.filter(|kept| !may_be_used(*kept)))
     }
 
     pub(super) fn depart(&mut self, Departure { owner, arrival, kept_for }: Departure, now: Moment) {
         if kept_for.is_zero() {
             // A position is valid for one grant, even if a dead proxy still lists it.
             self.kept.remove(&owner);
-            self.served.truncate(SERVED - 1);
-            self.served.push_front((owner, arrival));
             let listed = self.by_sender.values_mut().flat_map(|peer| &mut peer.listing.first);
             listed.filter(|it| it.owner == Some(owner) && it.arrival <= arrival).for_each(|it| it.owner = None);
         } else if self.kept.len() < ROSTER_POSITIONS || self.kept.contains_key(&owner) {
