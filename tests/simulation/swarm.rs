@@ -138,6 +138,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (406_614, "a proxy freezes before it reports that an owner has been served"),
         (425_004, "a paused proxy keeps a used place in the line of an RMLOCK's second key"),
         (425_301, "a cut-off proxy reports such a place late"),
+        (446_484, "a stray's owner keeps taking the lock during the check before a restart"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -104,8 +104,9 @@ impl Uneven {
             return self.check_stray(&found, read.quorum, asked).await;
         }
 
-        self.stray_since = None;
+        // Anything less than a quorum may be a stray's read during its owner's next grant.
         if found.held_for().is_some() {
+            self.stray_since = None;
             self.lock.clone().repair(found.vacant(), None);
         } else {
             self.lock.clone().rescue();
