@@ -139,6 +139,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (425_004, "a paused proxy keeps a used place in the line of an RMLOCK's second key"),
         (425_301, "a cut-off proxy reports such a place late"),
         (446_484, "a stray's owner keeps taking the lock during the check before a restart"),
+        (452_370, "a refill replaces a dead proxy's record with a blocker"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -145,6 +145,12 @@ impl World {
             return ended <= self.now && self.processes[process].has_failed(ended, record.until.min(ended + DELAY));
         }
 
+        // A refill's blocker stands for the record that it has replaced.
+        let is_replaced = |it: &&Record| it.server == record.server && it.from < record.from && it.until == record.from;
+        if record.is_from("refill_write") && lock.all_records().filter(is_replaced).any(|it| self.is_orphan(lock, it)) {
+            return true;
+        }
+
         // It may be a refill's copy.
         let mut originals =
             lock.all_records().filter(|it| Token::grant_in(&it.value) == Token::grant_in(&record.value));
