@@ -60,6 +60,11 @@ pub trait LockNode: Send + Sync + 'static {
     /// The usual round trip; `None` while the primary does not vote.
     fn round_trip(&self) -> Option<Duration>;
 
+    /// The round trip of the last probe.
+    fn last_round_trip(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Queues `operation` without blocking. Its vote is cast within `timeout`. Operations on the same resource take
     /// effect in submission order.
     fn submit(&self, operation: Operation, timeout: Duration);

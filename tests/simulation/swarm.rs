@@ -140,6 +140,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (425_301, "a cut-off proxy reports such a place late"),
         (446_484, "a stray's owner keeps taking the lock during the check before a restart"),
         (452_370, "a refill replaces a dead proxy's record with a blocker"),
+        (465_450, "every split round of a contended adopted lock waits for a slow member"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

@@ -240,6 +240,10 @@ impl Status {
         self.round_trip().min(2 * slowest_recent.unwrap_or_default())
     }
 
+    pub(crate) fn last_round_trip(&self) -> Duration {
+        self.with(|seen| seen.round_trips[seen.measured.saturating_sub(1) % ROUND_TRIPS])
+    }
+
     fn with<R>(&self, change: impl FnOnce(&mut LinkDetails) -> R) -> R {
         change(&mut self.seen.lock().unwrap_or_else(PoisonError::into_inner))
     }

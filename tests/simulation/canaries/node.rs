@@ -78,6 +78,7 @@ impl LockNode for Faulty {
         fn name() -> &str;
         fn set_id() -> u32;
         fn round_trip() -> Option<Duration>;
+        fn last_round_trip() -> Duration;
         fn free_capacity() -> Option<usize>;
         fn grace() -> Option<Grace>;
         fn widen_window(extra: usize);

@@ -129,6 +129,28 @@ impl Coordinator {
         self.rules.node_timeout.max(SafetyBounds::PROMPT)
     }
 
+    /// Waits for `event` for `node_timeout_ms`, or only briefly if a quorum has `answered` and the other members are
+    /// known to be slower than that. A contended command has many rounds, and each would wait for them in vain.
+    pub(super) async fn within_timeout<F: Future + Unpin>(
+        &self,
+        event: &mut F,
+        answered: impl Fn() -> NodeSet,
+    ) -> Option<F::Output> {
+        let limit = self.rules.node_timeout;
+        if let Ok(output) = timeout(limit.min(REPAIR_DELAY), &mut *event).await {
+            return Some(output);
+        }
+
+        let answered = answered();
+        let quorum = self.quorum();
+        let are_others_slow =
+            self.nodes(quorum).all(|(id, node)| answered.contains(id) || node.last_round_trip() > limit);
+        if answered.len() >= quorum.needed() && are_others_slow {
+            return None;
+        }
+        timeout(limit.saturating_sub(REPAIR_DELAY), event).await.ok()
+    }
+
     /// Waits until `round` is decided, or until about `give_up`.
     pub(super) async fn await_verdict<C: Answers>(&self, round: &SingleRound<C>, give_up: Option<Moment>) {
         self.await_votes(round, round.answer(|_| ()), give_up).await;
@@ -146,7 +168,7 @@ impl Coordinator {
     async fn await_votes<C: Answers>(&self, round: &SingleRound<C>, event: impl Future, give_up: Option<Moment>) {
         let mut event = pin!(event);
         let mut widening = Widening::new(self);
-        while timeout(self.rules.node_timeout, &mut event).await.is_err()
+        while self.within_timeout(&mut event, || round.with(C::answered)).await.is_none()
             && round.with(C::answered).len() < round.quorum.needed()
             && !self.is_past(give_up)
             && !self.queues.is_closed()
@@ -165,9 +187,12 @@ impl Execution<'_> {
         let asked = read.with(|records| records.asked);
         let is_slow = || coordinator.clock.now().since(asked) > coordinator.prompt_time();
 
-        // An earlier read has already waited for the silent members.
-        let patience = if self.candidates.is_empty() { coordinator.rules.node_timeout } else { REPAIR_DELAY };
-        let is_decided = timeout(patience, read.answer(|_| ())).await.is_ok();
+        let is_decided = if self.candidates.is_empty() {
+            coordinator.within_timeout(&mut pin!(read.answer(|_| ())), || read.with(Answers::answered)).await.is_some()
+        } else {
+            // An earlier read has already waited for the silent members.
+            timeout(REPAIR_DELAY, read.answer(|_| ())).await.is_ok()
+        };
 
         self.note_stall().await;
         if !self.patience.is_delayed {

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::Unserved;
 use super::expiry::{AdoptedLock, Expiry};
@@ -326,13 +326,13 @@ impl Coordinator {
         false
     }
 
-    /// Runs `waiting`, and times out a silent minority of the attempt's votes after `node_timeout_ms`.
+    /// Runs `waiting`, and times out a silent minority of the attempt's votes.
     async fn without_minority<T>(&self, attempt: &Attempt, waiting: impl Future<Output = T>) -> T {
         let mut waiting = pin!(waiting);
         loop {
-            match timeout(self.rules.node_timeout, &mut waiting).await {
-                Ok(result) => return result,
-                Err(_) => attempt.key.round.time_out_minority(self.rules.node_timeout),
+            match self.within_timeout(&mut waiting, || attempt.key.round.report().0).await {
+                Some(result) => return result,
+                None => attempt.key.round.time_out_minority(self.rules.node_timeout),
             }
         }
     }
