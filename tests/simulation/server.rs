@@ -152,7 +152,10 @@ impl Server {
                 self.scripts.clear();
                 ok()
             }
-            ([b"ROLE"], _) => Answer::Array(vec![bulk(self.role())]),
+            ([b"ROLE"], _) => {
+                let replicas = self.has_replica.then(|| Answer::Array(Vec::new()));
+                Answer::Array(vec![bulk(self.role()), Answer::Array(replicas.into_iter().collect())])
+            }
             ([b"INFO", section @ ..], _) => bulk(self.info(section.first().copied(), port)),
             ([b"CONFIG", b"GET", pattern], _) => self.settings(pattern),
             ([b"CONFIG", b"SET", name, value], _) => self.configure(name, value),

@@ -141,6 +141,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (446_484, "a stray's owner keeps taking the lock during the check before a restart"),
         (452_370, "a refill replaces a dead proxy's record with a blocker"),
         (465_450, "every split round of a contended adopted lock waits for a slow member"),
+        (485_715, "a demoted granter denies an adopted lock before it has refused a write"),
     ] {
         assert!(verdict(seed).violations.is_empty(), "{interleaving}");
     }

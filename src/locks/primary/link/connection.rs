@@ -20,7 +20,9 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::groups::{Groups, write_alone};
-use super::handshake::{StaleConnections, is_primary, other_role, step_report, stored_step, unix_micros};
+use super::handshake::{
+    RoleQuery, StaleConnections, is_primary, lists_replicas, other_role, step_report, stored_step, unix_micros,
+};
 use super::inbox::Backlog;
 use super::pipeline::{Event, Pipeline, Queued, earlier};
 use super::window::{Answered, Window};
@@ -71,6 +73,9 @@ pub struct Connection {
     /// would otherwise suspend a slow link for part of every round trip.
     slowness: Duration,
     next_probe: Instant,
+    /// The query that every batch needs once the server has had a replica. If it is demoted, it can have older data
+    /// under the same marker. A cluster would redirect instead.
+    role_check: Option<RoleQuery>,
     /// The voting state last reported for `INFO`: `Ok` if the primary votes, otherwise the reason why it does not.
     votes: Result<(), NoVoteReason>,
     /// When to check next whether the primary's marker must be written. `None` if no timer is needed, because only a
@@ -113,6 +118,7 @@ impl Connection {
             last_activity: now,
             slowness: Duration::ZERO,
             next_probe: now,
+            role_check: None,
             votes: Err(NoVoteReason::NotConnected),
             marker_task_at: Some(now),
             marker_error: None,
@@ -223,9 +229,6 @@ impl Connection {
         }
         clock::read_once(|| {
             while let Some(answer) = next()? {
-                if let Answer::Error(error) = &answer {
-                    self.probe_if_demoted(error, now);
-                }
                 match self.pipeline.answered(answer) {
                     Ok(false) => {}
                     Ok(true) => self.settle_batch()?,
@@ -237,14 +240,6 @@ impl Connection {
         })?;
         self.publish_load();
         Ok(())
-    }
-
-    /// A demoted server soon has its new master's data, so its reads must not count until the next periodic probe.
-    #[cold]
-    fn probe_if_demoted(&mut self, error: &[u8], now: Instant) {
-        if classify(error) == NoVoteReason::ReadOnly && self.link.settings.write_refusal.get().is_none() {
-            self.next_probe = now;
-        }
     }
 
     /// Casts a failure vote for each operation whose deadline has passed. [Suspends](Self::is_suspended) the connection
@@ -455,6 +450,11 @@ impl Connection {
         if !self.pipeline.has_open_batch() {
             return;
         }
+        if let Some(query) = self.role_check {
+            encode_request(query.words(), output);
+            self.pipeline.push_role();
+        }
+
         let asked = self.link.inbox.clock.now();
         let Settings { node, keys, members, .. } = &self.link.settings;
         if let Some(members) = members {
@@ -494,6 +494,15 @@ impl Connection {
     }
 }
 
+fn check_role(role: &Answer) -> Result<(), NoVoteReason> {
+    match role {
+        _ if is_primary(role) => Ok(()),
+        // The server may still be a primary: report its error rather than a wrong role.
+        Answer::Error(error) => Err(classify(error)),
+        _ => Err(other_role(role)),
+    }
+}
+
 /// The methods that turn the primary's replies into votes on lock operations.
 impl Connection {
     /// Handles a batch whose replies have all arrived: checks that the primary has not lost data or its right to vote,
@@ -520,14 +529,15 @@ impl Connection {
                 Event::SendSource(queued) => self.resend.push(queued),
                 Event::GroupRefused => self.groups.refused(now),
                 Event::Repeat(release) => self.refused.push(release),
-                Event::Probed(role, round_trip) if is_primary(&role) => {
+                Event::Probed(role, round_trip) => {
+                    check_role(&role)?;
+                    if lists_replicas(&role) && settings.locator.slot_owner().is_none() {
+                        self.role_check = Some(self.peer.role_query);
+                    }
                     inbox.status.measure(round_trip);
                     let usual = inbox.status.round_trip().min(round_trip).min(ROUND_MAX_DURATION);
                     self.slowness = if usual > settings.silence_timeout / 2 { usual } else { Duration::ZERO };
                 }
-                // The server may still be a primary: report its error rather than a wrong role.
-                Event::Probed(Answer::Error(error), _) => return Err(classify(&error)),
-                Event::Probed(role, _) => return Err(other_role(&role)),
                 Event::Tried(reply) => {
                     settings.write_refusal.record(&reply, &settings.locator, inbox.clock.now());
                     let refuses = settings.write_refusal.get().is_some();
@@ -569,6 +579,7 @@ impl Connection {
     ///
     /// `micros` is the parsed reply to `TIME`.
     fn check_batch(&mut self, micros: Option<u64>) -> Result<Option<NoVoteReason>, NoVoteReason> {
+        self.pipeline.role().map_or(Ok(()), check_role)?;
         let Link { settings, inbox, .. } = &*self.link;
         let Some(members) = &settings.members else { return Ok(None) };
         let answers = self.pipeline.tail();

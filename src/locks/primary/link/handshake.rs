@@ -321,6 +321,15 @@ pub(crate) fn is_primary(answer: &Answer) -> bool {
     }
 }
 
+/// Whether a master's reply to a [`RoleQuery`] names a replica.
+pub(crate) fn lists_replicas(answer: &Answer) -> bool {
+    match answer {
+        Answer::Array(fields) => matches!(fields.last(), Some(Answer::Array(replicas)) if !replicas.is_empty()),
+        Answer::Bulk(info) => info.split(|&byte| byte == b'\n').any(|line| line.starts_with(b"slave0:")),
+        _ => false,
+    }
+}
+
 /// Parses a reply to `TIME` into microseconds of Unix time. Its parts are bulk strings, or integers on Dragonfly.
 pub(crate) fn unix_micros(answer: &Answer) -> Option<u64> {
     let Answer::Array(parts) = answer else { return None };

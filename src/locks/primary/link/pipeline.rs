@@ -62,6 +62,8 @@ enum Written {
     },
     /// The request is the periodic health probe, which queries the server's role. Holds the time when it was sent.
     Probe(Instant),
+    /// The role query that ends a batch.
+    Role,
     /// A probe's write.
     Trial,
     /// A probe's read of the report on a clock step.
@@ -89,6 +91,8 @@ struct Batch {
     /// A lower bound on the deadlines of this batch's operations that have not timed out yet, or `None` if none has a
     /// deadline.
     earliest: Option<Instant>,
+    /// The position of the reply to [`Written::Role`].
+    role: Option<usize>,
     /// The positions of the replies to `INFO`.
     infos: Range<usize>,
     /// The position of the reply to `TIME`, and when it was sent. Only the other [`TailAnswers`] can follow it.
@@ -227,6 +231,16 @@ impl Pipeline {
         self.put(Written::Probe(now), 1);
     }
 
+    pub(crate) fn push_role(&mut self) {
+        self.open.role = Some(self.open.replies);
+        self.put(Written::Role, 1);
+    }
+
+    /// Returns the reply to the role query that ends the oldest batch, which must be fully answered.
+    pub(crate) fn role(&self) -> Option<&Answer> {
+        self.answers.get(self.batches.front()?.role?)
+    }
+
     pub(crate) fn push_step_report(&mut self) {
         self.put(Written::StepReport, 1);
     }
@@ -359,6 +373,10 @@ impl Pipeline {
         let mut answer = || self.answers.pop_front().unwrap_or(Answer::Null);
         Some(match written {
             Written::Probe(asked) => Event::Probed(answer(), now - asked),
+            Written::Role => {
+                answer();
+                Event::Noted
+            }
             Written::Trial => Event::Tried(answer()),
             Written::StepReport => Event::StepReport(answer()),
             Written::StoredStep => Event::StoredStep(Box::new([answer(), answer(), answer()])),
