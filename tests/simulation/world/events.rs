@@ -183,6 +183,16 @@ impl World {
         }
     }
 
+    /// Subscriptions stay on a demoted server. A proxy that has no others misses notices when these servers stop.
+    fn note_lost_notices(&mut self, stopping: Hosts) {
+        let subscribers = |servers: Hosts| -> Hosts {
+            let connections = self.clients_of(servers).into_iter().map(|id| &self.network.connections[id]);
+            connections.filter(|it| !it.channels.is_empty()).map(|it| it.proxy).collect()
+        };
+        let deaf = subscribers(stopping) & !subscribers(SERVERS & !stopping);
+        deaf.iter().for_each(|proxy| self.network.notices_denied_until[proxy] = self.now);
+    }
+
     /// Ends all faults that keep a member from answering. A disk stays full if the server can work without it.
     pub(super) fn heal(&mut self) {
         note(None, || "* all heals".to_owned());
@@ -202,6 +212,7 @@ impl World {
         let replaced = self.running((MASTERS & !self.monitored()).standbys());
         let outdated = self.processes.iter().filter(|it| it.is_serving() && it.configured != self.configured);
         let outdated: Hosts = outdated.map(|process| process.host).collect();
+        self.note_lost_notices(replaced);
         (replaced | outdated).iter().for_each(|host| self.stop(host, How::Clean, EVER));
         self.locate(MASTERS | self.monitored().standbys() | SENTINELS | PROXIES)
             .iter()
