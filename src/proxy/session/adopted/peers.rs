@@ -38,6 +38,8 @@ pub(crate) struct Peers {
     check_permits: Semaphore,
     lookup_permits: Semaphore,
     state: Mutex<State>,
+    /// Held while this proxy announces itself, since a `here` after its `gone` would keep it listed.
+    has_left: Mutex<bool>,
 }
 
 #[derive(Default)]
@@ -118,6 +120,7 @@ impl Peers {
             check_permits: Semaphore::new(PEERS),
             lookup_permits: Semaphore::new(SCRIPT_LOOKUPS),
             state: Mutex::default(),
+            has_left: Mutex::default(),
         })
     }
 
@@ -145,6 +148,8 @@ impl Peers {
     }
 
     pub(crate) fn leave(&self) {
+        *self.has_left.lock().unwrap_or_else(PoisonError::into_inner) = true;
+
         // Otherwise a rolling restart would lose the scripts that clients load only once.
         for text in self.scripts.lock_scripts() {
             self.send(SystemEntropy.jitter(), "keep", &text);
@@ -284,6 +289,10 @@ impl Peers {
     }
 
     fn announce(&self, kind: &str) {
+        let has_left = self.has_left.lock().unwrap_or_else(PoisonError::into_inner);
+        if *has_left {
+            return;
+        }
         self.send(SystemEntropy.jitter(), kind, format!("{} {}", self.own.tags.join(","), self.own.name).as_bytes());
     }
 
