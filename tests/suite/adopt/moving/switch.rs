@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use support::{Feature, Fleet, Kind, Proxy, Value, eventually};
 
 use super::{adopt, pending, relaying, run, take};
-use crate::common::{PROXY, ended, start, voters};
+use crate::common::{PROXY, ended, granted, start, voters};
 
 const SWITCH: &str = "switch *lock:* --yes";
 
@@ -121,6 +121,25 @@ async fn a_switch_outlasts_the_upstreams_data_until_it_is_cleared() {
     proxy.restart().await;
     run(&proxy, "SET lock:again me NX EX 50").await;
     assert!(fleet[3].exists("lock:again").await);
+}
+
+#[tokio::test]
+async fn a_proxy_that_has_left_answers_no_roll_call() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let adopting = start(relaying(&fleet).set("adopt", "*lock:*,other:*")).await;
+    let leaving = start(pending(&fleet).set("shutdown_grace_ms", 600_000)).await;
+    let listed = async || adopting.counter("adopt_differing_proxies").await;
+    eventually(async || listed().await == 1, "the other proxy's call").await;
+
+    // Its shutdown waits for this release.
+    fleet[0].pause();
+    let lock = granted(&leaving.command(&["RLOCK", "job", "60000"]).await);
+    leaving.command(&["RUNLOCK", "job", &lock.token]).await;
+    leaving.terminate();
+    eventually(async || listed().await == 0, "its last message").await;
+
+    adopt(&adopting, SWITCH, 0).await;
+    assert_eq!((listed().await, leaving.exit_status()), (0, None));
 }
 
 #[tokio::test]
