@@ -47,10 +47,16 @@ async fn every_wording_is_answered_as_one_server_would() {
         let (_primaries, _upstream, proxy) = with_drawn_settings(kind, state, 1 + kind as u64).await;
         let reference = Server::start(kind.or_redis_for(Feature::ReferenceReplies), ServerOptions::default()).await;
         let (mut direct, mut adopted) = (reference.connect().await, proxy.connect().await);
+        // During a move, scripts run on the upstream, and Dragonfly itself rejects `#!lua`.
+        let has_shebangs = kind != Kind::Dragonfly || state == LockState::Adopted;
         for (version, line_end) in [("2", "\n"), ("3", "\r\n")] {
             direct.call(&["HELLO", version]).await;
             adopted.call(&["HELLO", version]).await;
-            for script in wordings.iter().map(|script| script.replace('\n', line_end)) {
+            for script in wordings
+                .iter()
+                .filter(|script| has_shebangs || !script.starts_with("#!"))
+                .map(|script| script.replace('\n', line_end))
+            {
                 for holder in [None, Some("me"), Some("you")] {
                     let expected = outcome(&mut direct, &script, holder).await;
                     assert_eq!(
