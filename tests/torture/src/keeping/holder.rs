@@ -119,8 +119,12 @@ impl Holder {
                 Way::RextendWithin => client.call(&["REXTEND", &self.key, &token, &ttl, "WITHIN", &left]).await,
                 _ => client.call(&["REXTEND", &self.key, &token, &ttl]).await,
             };
-            match (self.began.elapsed() < deadline, &reply) {
+
+            // Lock code is told no validity: a 1 shows that its lock has lasted, and gives it a whole ttl from the reply.
+            let is_adopted_renewal = self.way == Way::Adopted && reply == Value::Integer(1);
+            match (is_adopted_renewal || self.began.elapsed() < deadline, &reply) {
                 (true, Value::Integer(1..)) if stop.has_changed().is_err() => return Fate::Kept,
+                (true, _) if is_adopted_renewal => confirmed = self.began.elapsed(),
                 (true, Value::Integer(1..)) => confirmed = sent,
                 (true, Value::Error(_)) => {}
                 _ => return self.lost(deadline, Duration::ZERO, format!("{reply:?}")),
