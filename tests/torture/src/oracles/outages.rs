@@ -27,6 +27,8 @@ const NEW_PROXY: Duration = Duration::from_secs(1);
 const LASTING: Duration = Duration::from_millis(500);
 /// For how long a proxy refuses a server that has been replaced.
 const FAILBACK: Duration = Duration::from_secs(5);
+/// An adopted lock's renewal waits for its repair, and each has a read, a promise and an accept.
+const ROUNDS_BEHIND_REPAIR: u32 = 6;
 
 type Period = Range<Duration>;
 
@@ -194,10 +196,19 @@ impl Outages {
         }
         let loss = &Loss { patience: if way == Way::Rextend { self.node_timeout } else { loss.patience }, ..*loss };
         let mut schedule = Schedule { members: PRIMARIES, margin: margin(loss), impairments: view.absences.clone() };
-        schedule.excuse(loss).or_else(|_| {
-            schedule.impairments.extend_from_slice(&view.quarantines);
-            schedule.excuse(loss).map(|excuse| if excuse == Excuse::NO_MAJORITY { Excuse::QUARANTINE } else { excuse })
-        })
+        if let Ok(excuse) = schedule.excuse(loss) {
+            return Ok(excuse);
+        }
+
+        schedule.impairments.extend_from_slice(&view.quarantines);
+        let patience = (loss.ttl * 2 / 3).saturating_sub(schedule.margin) / ROUNDS_BEHIND_REPAIR;
+        let has_slow_repair =
+            way == Way::Adopted && schedule.excuse(&Loss { patience, ..*loss }) == Ok(Excuse::NO_RECORD);
+        match schedule.excuse(loss) {
+            Ok(excuse) if excuse == Excuse::NO_MAJORITY => Ok(Excuse::QUARANTINE),
+            Err(_) if has_slow_repair => Ok(Excuse::NO_RECORD),
+            verdict => verdict,
+        }
     }
 
     /// Even overload excuses no pause beyond the guaranteed time.

@@ -210,6 +210,19 @@ fn late_replies_excuse_only_a_plain_rextend() {
 }
 
 #[test]
+fn a_slow_repair_excuses_only_a_short_adopted_lock() {
+    let faults: [Fault; 2] =
+        [(Kind::CutOff, MINORITY, &[0], 0..1_500), (Kind::SlowForMinutes, &[2], &[], 1_500..20_000)];
+    let short = Loss { confirmed: ms(1_000), deadline: ms(3_500), ttl: ms(2_500), patience: ms(5_000) };
+    let long = Loss { deadline: ms(8_000), ttl: ms(7_000), ..short };
+
+    assert_eq!(outages(&faults).loss(0, Way::Adopted, &short), Ok(Excuse::NO_RECORD));
+    assert!(outages(&faults).loss(0, Way::Adopted, &long).is_err());
+    assert!(outages(&faults).loss(0, Way::Session, &short).is_err());
+    assert!(outages(&faults[1..]).loss(0, Way::Adopted, &short).is_err());
+}
+
+#[test]
 fn only_an_interrupted_repair_is_deferred() {
     let loss = Loss { confirmed: ms(8_000), deadline: ms(10_500), ttl: ms(2_500), patience: ms(5_000) };
     let holder = Observed { fates: vec![(0, Way::Session, Fate::Lost(loss, String::new()))], ..Observed::default() };
