@@ -12,17 +12,23 @@ use support::{ByteClient, Proxy, Value, unique_key};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::record::NoQuorum;
+
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// From each request to its grant.
-type Grants = Arc<Mutex<Vec<Range<Duration>>>>;
+#[derive(Default)]
+struct Replies {
+    /// From each request to its grant.
+    grants: Vec<Range<Duration>>,
+    errors: Vec<(Duration, String)>,
+}
 
 /// The clients that ask, until this is dropped.
 pub(crate) struct Probes {
     began: Instant,
     first: Duration,
     /// For each proxy.
-    grants: Vec<Grants>,
+    replies: Vec<Arc<Mutex<Replies>>>,
     _tasks: JoinSet<()>,
 }
 
@@ -33,10 +39,11 @@ impl Probes {
     }
 
     pub(crate) fn at(addresses: &[String], ttl_ms: u64, began: Instant) -> Self {
-        let grants: Vec<_> = addresses.iter().map(|_| Arc::default()).collect();
-        let probes = addresses.iter().zip(&grants);
-        let tasks = probes.map(|(address, grants)| probe(address.clone(), ttl_ms, began, Arc::clone(grants))).collect();
-        Self { began, first: began.elapsed(), grants, _tasks: tasks }
+        let replies: Vec<_> = addresses.iter().map(|_| Arc::default()).collect();
+        let probes = addresses.iter().zip(&replies);
+        let tasks =
+            probes.map(|(address, replies)| probe(address.clone(), ttl_ms, began, Arc::clone(replies))).collect();
+        Self { began, first: began.elapsed(), replies, _tasks: tasks }
     }
 
     /// Returns the period so far, and when each proxy granted a lock.
@@ -47,7 +54,15 @@ impl Probes {
 
     /// Returns how long each proxy took for its grants. Unlike a ping, they pass through its queues for the members.
     pub(crate) fn round_trips(&self) -> impl Iterator<Item = Vec<Range<Duration>>> {
-        self.grants.iter().map(|grants| grants.lock().expect("no probe panics").clone())
+        self.replies.iter().map(|replies| replies.lock().expect("no probe panics").grants.clone())
+    }
+
+    /// Returns the reasons that the proxies gave for their pauses.
+    pub(crate) fn errors(&self) -> impl Iterator<Item = NoQuorum> {
+        self.replies.iter().enumerate().flat_map(|(proxy, replies)| {
+            let errors = replies.lock().expect("no probe panics").errors.clone();
+            errors.into_iter().map(move |(at, text)| NoQuorum { at, proxy, text })
+        })
     }
 
     /// Returns lines for the report, and whether every pause has an excuse. `stalls` of the machine excuse one too.
@@ -72,17 +87,23 @@ impl Probes {
     }
 }
 
-async fn probe(address: String, ttl_ms: u64, began: Instant, grants: Grants) {
+async fn probe(address: String, ttl_ms: u64, began: Instant, replies: Arc<Mutex<Replies>>) {
     let mut requests = JoinSet::new();
     loop {
-        let (address, grants) = (address.clone(), Arc::clone(&grants));
+        let (address, replies) = (address.clone(), Arc::clone(&replies));
         // Each has a connection of its own, so that a slow reply delays no other.
         requests.spawn(async move {
             let mut client = ByteClient::try_connect(address).await.ok()?;
             let sent = began.elapsed();
             client.try_send_raw(encode_command(&["RLOCK", &unique_key("fresh"), &ttl_ms.to_string()])).await.ok()?;
-            let is_granted = matches!(client.try_read_reply().await.ok()?, Value::Array(_));
-            grants.lock().expect("no probe panics").extend(is_granted.then(|| sent..began.elapsed()));
+            let reply = client.try_read_reply().await.ok()?;
+
+            let mut replies = replies.lock().expect("no probe panics");
+            if matches!(reply, Value::Array(_)) {
+                replies.grants.push(sent..began.elapsed());
+            } else if reply.is_error_with("NOQUORUM ") {
+                replies.errors.push((began.elapsed(), reply.text()));
+            }
             Some(())
         });
         requests.try_join_next();

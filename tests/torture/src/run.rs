@@ -178,7 +178,7 @@ async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record
         () = judging => unreachable!("the periodic check never returns"),
     };
     if let Some(witnesses) = witnesses {
-        let observed = witnesses.stop().await;
+        let observed = witnesses.stop(record).await;
         observed.judge(&Outages::of(rig, record), record, &mut report.judged);
     }
     recovery::stop_clients(record, &pool, clients).await;

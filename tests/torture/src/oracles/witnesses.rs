@@ -74,8 +74,9 @@ impl Witnesses {
         Some(Self { stop, probes, holders, contests, renewals, stop_pings, pings, _route: route })
     }
 
-    pub(crate) async fn stop(self) -> Observed {
+    pub(crate) async fn stop(self, record: &Record) -> Observed {
         let (run, grants) = self.probes.grants();
+        record.round().no_quorum.extend(self.probes.errors());
         drop(self.stop);
         let contests = gather(self.contests).await;
         let by_proxy = self.probes.round_trips().enumerate();
