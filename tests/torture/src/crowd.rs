@@ -14,6 +14,7 @@ const RECLAIMED: usize = 100_000;
 const PER_CONNECTION: usize = 1_000;
 const TTL: Duration = Duration::from_secs(30);
 const BYTES_PER_LOCK: u64 = 500;
+const WORKER_THREADS: usize = 4;
 /// How soon the restarted primary must vote again.
 const VOTES_WITHIN: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(100);
@@ -27,7 +28,8 @@ pub(crate) async fn run(options: &RunOptions, locks: usize) -> (String, bool) {
 }
 
 async fn restart_one(options: &RunOptions, locks: usize) -> (String, bool) {
-    let (mut fleet, proxy) = start(options).await;
+    // Each thread has its own heap, whose free memory is no cost of a lock.
+    let (mut fleet, proxy) = start(options, 1).await;
     let began = Instant::now();
     let crowd = Crowd::gather(&proxy, locks).await;
     let took = began.elapsed();
@@ -62,7 +64,7 @@ async fn restart_one(options: &RunOptions, locks: usize) -> (String, bool) {
 }
 
 async fn repair_and_restart_all(options: &RunOptions) -> (String, bool) {
-    let (mut fleet, proxy) = start(options).await;
+    let (mut fleet, proxy) = start(options, WORKER_THREADS).await;
     fleet[2].pause();
     while proxy.counter("primaries_voting").await == 3 {
         sleep(POLL).await;
@@ -88,7 +90,7 @@ async fn repair_and_restart_all(options: &RunOptions) -> (String, bool) {
 }
 
 async fn ask_for_too_many(options: &RunOptions) -> (String, bool) {
-    let (_fleet, proxy) = start(options).await;
+    let (_fleet, proxy) = start(options, WORKER_THREADS).await;
     let mut crowd = Crowd::default();
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(30) {
@@ -103,9 +105,9 @@ async fn ask_for_too_many(options: &RunOptions) -> (String, bool) {
     )
 }
 
-async fn start(run: &RunOptions) -> (Fleet, Proxy) {
+async fn start(run: &RunOptions, worker_threads: usize) -> (Fleet, Proxy) {
     let fleet = Fleet::start(run.kind, 3).await;
-    let options = ProxyOptions::new(fleet.addresses()).await_ready();
+    let options = ProxyOptions::new(fleet.addresses()).set("worker_threads", worker_threads).await_ready();
     let options = run.settings.iter().fold(options, |options, (key, value)| options.set(key, value));
     (fleet, Proxy::start(&run.proxy, options).await)
 }
