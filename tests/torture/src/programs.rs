@@ -1,6 +1,8 @@
 //! Random programs on adopted keys of their own, whose histories must be those of one Redis key
 //! (`support::linearizable`).
 
+mod quorum_replies;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use self::quorum_replies::QuorumReplies;
 use crate::clients::ClientPool;
 use crate::record::Record;
 use crate::rig::Rig;
@@ -62,7 +65,7 @@ impl Programs {
             let (key, profile) = (format!("torture:program:{number}"), PROFILES[number % PROFILES.len()]);
             let workload = Workload::new(spec, profile, seed ^ (number as u64) << 32, programs.addresses.len());
             for client in 0..CLIENTS_PER_KEY {
-                let connection = TcpConnection::new(&key, &programs.addresses);
+                let connection = QuorumReplies::new(&key, &programs.addresses);
                 let (mut client, pool) = (workload.client(client, max_pause, connection), Arc::clone(pool));
                 clients.spawn(async move {
                     while !pool.is_over() {
