@@ -28,7 +28,7 @@ pub(crate) async fn run(options: &RunOptions, locks: usize) -> (String, bool) {
 }
 
 async fn restart_one(options: &RunOptions, locks: usize) -> (String, bool) {
-    // Each thread has its own heap, whose free memory is no cost of a lock.
+    // Further worker threads add memory that would be counted against the locks.
     let (mut fleet, proxy) = start(options, 1).await;
     let began = Instant::now();
     let crowd = Crowd::gather(&proxy, locks).await;

@@ -14,15 +14,17 @@ pub(super) struct QuorumReplies {
     connection: TcpConnection,
     /// For each proxy's `INFO`.
     lines: Vec<Line>,
+    faults_overlap: bool,
 }
 
 impl QuorumReplies {
-    pub(super) fn new(key: &str, addresses: &[String]) -> Self {
+    pub(super) fn new(key: &str, addresses: &[String], faults_overlap: bool) -> Self {
         Self {
             key: key.to_owned(),
             addresses: addresses.to_vec(),
             connection: TcpConnection::new(key, addresses),
             lines: addresses.iter().enumerate().map(|(proxy, address)| Line::new(proxy, address)).collect(),
+            faults_overlap,
         }
     }
 
@@ -34,13 +36,17 @@ impl QuorumReplies {
 
 impl Connection for QuorumReplies {
     async fn call(&mut self, proxy: usize, request: &Request) -> Response {
+        if !self.faults_overlap {
+            return self.connection.call(proxy, request).await;
+        }
+
         // A proxy that has closed the connection has restarted, and counts from zero.
         let before = self.minority_decisions(proxy).await.unwrap_or(0);
         let response = self.connection.call(proxy, request).await;
 
-        // Only a refusal or a release can rest on a minority.
-        let may_be_minoritys = matches!(&response, Response::Reply(reply) if *reply != Value::ok());
-        if may_be_minoritys && self.minority_decisions(proxy).await > Some(before) {
+        // A grant always needs a quorum, so `OK` stays in the history.
+        let may_lack_quorum = matches!(&response, Response::Reply(reply) if *reply != Value::ok());
+        if may_lack_quorum && self.minority_decisions(proxy).await > Some(before) {
             // A failure must end the client's `WATCH`.
             self.connection = TcpConnection::new(&self.key, &self.addresses);
             return Response::Failed;
