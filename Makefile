@@ -154,13 +154,13 @@ compatibility: root setup-linux ## the previous release's own tests and packages
 	$(test_environment) scripts/compatibility "$${CARGO_TARGET_DIR:-target}/optimized/redlock-proxy" $(ONLY)
 
 .PHONY: torture
-torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, LOAD=, FORMER=, SET=key=value
+torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, LOAD=, ROUND=, FORMER=, SET=key=value
 	@scripts/tools redis valkey faketime python node go java
 	$(CARGO) build --locked --example driver
 	$(CARGO) build --locked --release --bin redlock-proxy
 	$(test_environment) $(CARGO) run --locked --release --package torture -- --minutes $(or $(MINUTES),30) \
 	  $(SEED:%=--seed %) $(SERVER:%=--server %) $(ONLY:%=--only %) $(FORMER:%=--former-proxy %) \
-	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(LOAD:%=--load %) $(SET:%=--set %)
+	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(LOAD:%=--load %) $(ROUND:%=--round %) $(SET:%=--set %)
 
 .PHONY: bench
 bench: linux ## benchmark locks and the relay against baselines, Redlock libraries and etcd (45 min); QUICK=1 is a smoke test (3 min)

@@ -11,7 +11,7 @@
 //!
 //! The exit code is 0 if there was no violation. Otherwise it is 1, and the output shows the violation, the events
 //! around it, and how to repeat the run. The seed determines the choices, but their outcome also depends on the
-//! machine.
+//! machine. If that was too starved to judge the routine part, the exit code is 75.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -56,7 +56,7 @@ mod score;
 mod faults;
 
 use plan::FaultMix;
-use report::{Report, Setting};
+use report::{Outcome, Report, Setting};
 use run::RunOptions;
 
 /// Tortures twelve proxies and five primaries at three sites.
@@ -89,6 +89,9 @@ struct Arguments {
     /// The percentage of the raw commands' locks that each routine round uses, if all would saturate the machine
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(10..=100))]
     load: u64,
+    /// The routine round to begin with, to repeat it with the same seed
+    #[arg(long, default_value_t = 0)]
+    round: usize,
     /// With --only crowd: the number of session locks
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
     locks: u32,
@@ -148,7 +151,7 @@ fn setting(text: &str) -> Result<(String, String), String> {
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::parse();
-    let size = size_variable(&arguments);
+    let size = size_variables(&arguments);
     if matches!(arguments.only, Some(Only::Sentinel)) && arguments.settings.iter().all(|(key, _)| key != "refill") {
         // This adds locks of 20 s, which outlive several failovers only if each refill copies them.
         arguments.settings.push(("refill".to_owned(), "on".to_owned()));
@@ -199,19 +202,19 @@ fn main() -> ExitCode {
     let mut report = Report { setting, ..Report::default() };
 
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build();
-    let former_proxy = arguments.former_proxy;
     let run_options = RunOptions {
         minutes,
         seed,
         kind,
         proxy,
-        former_proxy,
+        former_proxy: arguments.former_proxy,
         fault_mix,
         load: arguments.load,
+        first_round: arguments.round,
         settings: arguments.settings,
     };
     let run = run_and_report(arguments.only, arguments.topology, arguments.locks, &run_options, &mut report);
-    let (text, has_passed) = runtime.expect("a runtime can be made").block_on(run);
+    let (text, outcome) = runtime.expect("a runtime can be made").block_on(run);
     println!("\n{text}");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
     let kind: Vec<&str> = only.split(' ').filter_map(|word| Some(word.split_once('=')?.1)).chain([name]).collect();
@@ -219,17 +222,17 @@ fn main() -> ExitCode {
     let written = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, text));
     written.unwrap_or_else(|error| panic!("{} cannot be written: {error}", file.display()));
     println!("written to {}", file.display());
-    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    ExitCode::from(outcome as u8)
 }
 
-/// Returns the report's text, and whether the run has passed.
+/// Returns the report's text, and the outcome.
 async fn run_and_report(
     only: Option<Only>,
     topology: keeping::Topology,
     locks: u32,
     options: &RunOptions,
     report: &mut Report,
-) -> (String, bool) {
+) -> (String, Outcome) {
     let span = Duration::from_secs(60 * options.minutes);
     let (findings, has_passed) = match only {
         Some(Only::Keeping) => keeping::run(options, topology).await,
@@ -239,40 +242,50 @@ async fn run_and_report(
         Some(Only::Pauses) => Box::pin(scenes::run(options)).await,
         Some(Only::Crowd) => crowd::run(options, locks as usize).await,
         Some(Only::Sites) => sites::run(options).await,
-        Some(Only::Routine) => Box::pin(routine::run(options, span)).await,
+        Some(Only::Routine) => {
+            let (findings, outcome) = Box::pin(routine::run(options, span)).await;
+            return (head(routine::TITLE, &report.setting, outcome) + &findings, outcome);
+        }
         // The routine guarantees are those of this release with its default settings.
         None if options.settings.is_empty() && options.former_proxy.is_none() => {
             return Box::pin(run_both_parts(options, span / 3, report)).await;
         }
         _ => {
             Box::pin(run::run(options, report)).await;
-            return (report.markdown(), report.violations.is_empty());
+            return (report.markdown(), Outcome::passed_if(report.violations.is_empty()));
         }
     };
-    let Setting { date, commit, machine, repeat, .. } = &report.setting;
-    let verdict = if has_passed { "Passed" } else { "FAILED" };
+    let title = if matches!(only, Some(Only::Sites)) { "Contention between sites" } else { "Keeping locks" };
+    let outcome = Outcome::passed_if(has_passed);
+    (head(title, &report.setting, outcome) + &findings, outcome)
+}
+
+fn head(title: &str, setting: &Setting, outcome: Outcome) -> String {
+    let Setting { date, commit, machine, repeat, .. } = setting;
+    let verdict = match outcome {
+        Outcome::Passed => "Passed",
+        Outcome::Failed => "FAILED",
+        Outcome::NotJudged => "Not judged: the machine was starved",
+    };
     let flags = std::env::var("REDLOCK_TEST_SERVER_ARGUMENTS")
         .map(|flags| format!("- servers: `{flags}`\n"))
         .unwrap_or_default();
-    let title = match only {
-        Some(Only::Sites) => "Contention between sites",
-        Some(Only::Routine) => routine::TITLE,
-        _ => "Keeping locks",
-    };
     let head = format!("# {title}, {date} UTC\n\n**{verdict}.**\n\n- commit: {commit}\n- machine: {machine}\n");
-    (format!("{head}- again: `{repeat}`\n{flags}{findings}"), has_passed)
+    format!("{head}- again: `{repeat}`\n{flags}")
 }
 
 /// Runs the routine part for `span`, and random faults for the rest of the time.
-async fn run_both_parts(options: &RunOptions, span: Duration, report: &mut Report) -> (String, bool) {
-    let (findings, has_passed) = routine::run(options, span).await;
+async fn run_both_parts(options: &RunOptions, span: Duration, report: &mut Report) -> (String, Outcome) {
+    let (findings, outcome) = routine::run(options, span).await;
     let rest = RunOptions { minutes: options.minutes - span.as_secs() / 60, ..options.clone() };
     run::run(&rest, report).await;
 
-    if !has_passed {
+    report.was_starved = outcome == Outcome::NotJudged;
+    if outcome == Outcome::Failed {
         report.violations.push(format!("a client was harmed: see \"{}\" below", routine::TITLE));
     }
-    (format!("{}\n## {}\n\n{findings}", report.markdown(), routine::TITLE), report.violations.is_empty())
+    let outcome = if report.violations.is_empty() { outcome } else { Outcome::Failed };
+    (format!("{}\n## {}\n\n{findings}", report.markdown(), routine::TITLE), outcome)
 }
 
 /// Runs the test that restarts the primaries one after another under load, with one proxy whose defaults are overridden
@@ -303,11 +316,12 @@ fn first_line(program: &str, arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or("unknown").to_owned()
 }
 
-/// Returns the variable of `make torture` that repeats the run's size.
-fn size_variable(arguments: &Arguments) -> String {
-    match arguments.only {
+/// Returns the variables of `make torture` that repeat the run's size and first round.
+fn size_variables(arguments: &Arguments) -> String {
+    let size = match arguments.only {
         Some(Only::Crowd) => format!(" LOCKS={}", arguments.locks),
         _ if arguments.load < 100 => format!(" LOAD={}", arguments.load),
         _ => String::new(),
-    }
+    };
+    if arguments.round == 0 { size } else { format!("{size} ROUND={}", arguments.round) }
 }

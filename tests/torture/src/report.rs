@@ -31,6 +31,21 @@ pub(crate) const COUNTERS: [&str; 17] = [
     "notices_received",
 ];
 
+/// How a run has ended. The value is its exit code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Passed = 0,
+    Failed = 1,
+    /// The machine was starved. The code is `EX_TEMPFAIL`.
+    NotJudged = 75,
+}
+
+impl Outcome {
+    pub(crate) fn passed_if(has_passed: bool) -> Self {
+        if has_passed { Self::Passed } else { Self::Failed }
+    }
+}
+
 /// The parameters of the run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Setting {
@@ -52,6 +67,8 @@ pub(crate) struct Report {
     pub(crate) setting: Setting,
     pub(crate) took: Duration,
     pub(crate) phases: usize,
+    /// Whether the routine part was not judged.
+    pub(crate) was_starved: bool,
     pub(crate) tallies: BTreeMap<Mode, Tally>,
     /// Operation counts of the random-command clients whose histories are checked for linearizability.
     pub(crate) programs: Summary,
@@ -93,6 +110,7 @@ impl Report {
     pub(crate) fn verdict(&self) -> String {
         match self.violations.len() {
             0 if self.phases == 0 => "**No fault phase has come to its end.**".into(),
+            0 if self.was_starved => "**Not judged**: the machine was starved in the routine part.".into(),
             0 => "**Passed**: never two holders, numbers rose, nobody was stuck, nothing was left, nothing has grown."
                 .into(),
             _ => "**Failed**: something was seen that must not be.".into(),

@@ -2,17 +2,24 @@
 //!
 //! Each round of the [`plan`] has a [`deployment`] of its own, in which [`events`] follow each other as soon as
 //! `primaries --wait` allows. Meanwhile each [`worker`] of the [`load`] competes for a lock, with raw [`commands`] or
-//! through real [`programs`], and writes the replies to the [`journal`]. The [`verdicts`] rest on that alone, and
-//! [`findings`] reports them.
+//! through real [`programs`], beside [`crowds`] and [`pipelines`]. All write their replies to the [`journal`]. The
+//! [`verdicts`] rest on that alone, and [`findings`] reports them.
 
+mod claim;
 mod commands;
+mod crowds;
 mod deployment;
 mod events;
 mod findings;
 mod journal;
 mod load;
+mod periods;
+mod pipelines;
 mod plan;
+mod probes;
 mod programs;
+mod tap;
+mod timing;
 mod verdicts;
 mod worker;
 
@@ -27,18 +34,19 @@ use self::findings::Findings;
 use self::journal::{Entries, Journal};
 use self::load::Load;
 use self::plan::Round;
+use crate::report::Outcome;
 use crate::run::RunOptions;
 
 pub(crate) const TITLE: &str = "One failure at a time";
 /// The load runs for this long before the first event and after the last.
 const CALM: Duration = Duration::from_secs(2);
 
-/// Returns the report, and whether the run has passed.
-pub(crate) async fn run(options: &RunOptions, span: Duration) -> (String, bool) {
+/// Returns the report, and the outcome.
+pub(crate) async fn run(options: &RunOptions, span: Duration) -> (String, Outcome) {
     programs::build().await;
     let mut left = span;
     let mut findings = Findings::default();
-    for round in plan::rounds(options.seed) {
+    for round in plan::rounds(options.seed).skip(options.first_round) {
         println!("{round}");
         let entries = play(options, &round, &mut left).await;
         findings.add(&round, &entries);
@@ -53,15 +61,17 @@ pub(crate) async fn run(options: &RunOptions, span: Duration) -> (String, bool) 
 async fn play(options: &RunOptions, round: &Round, left: &mut Duration) -> Entries {
     let mut random = Random::new(round.seed);
     let journal = Arc::new(Journal::new());
+    journal.entries().timing.distance = round.distance;
     let mut deployment = Deployment::start(options, round, &journal).await;
     let load = Load::start(&deployment).await;
     let end = Instant::now() + *left;
     sleep(CALM).await;
 
     for &event in &round.events {
+        let start = journal.now();
         // After a refusal, a further event would be a second failure.
         if let Err(refusal) = deployment.undergo(event, &mut random).await {
-            journal.entries().refusals.push((journal.now(), refusal));
+            journal.entries().refusals.push((start..journal.now(), refusal));
             break;
         }
         if Instant::now() >= end {

@@ -42,6 +42,8 @@ pub(crate) struct RunOptions {
     pub(crate) fault_mix: FaultMix,
     /// The percentage of the raw commands' locks that each routine round uses.
     pub(crate) load: u64,
+    /// The number of routine rounds to skip.
+    pub(crate) first_round: usize,
     /// Proxy settings that override the usual ones.
     pub(crate) settings: Vec<(String, String)>,
 }

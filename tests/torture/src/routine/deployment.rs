@@ -9,14 +9,14 @@ use tokio::time::timeout;
 
 use super::journal::{Cause, Journal};
 use super::plan::{LONG_TTL, Round};
+use super::tap::Tap;
 use crate::run::RunOptions;
 use crate::stepping::SteppingClock;
 
-pub(super) const PROXIES: usize = 4;
 /// The locks that begin on the upstream, until the operator moves them.
 pub(super) const MOVING: &str = "moving:*";
 /// Only guards against a subcommand that hangs.
-const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(90);
 const LOGGED_LINES: usize = 30;
 
 pub(super) struct Member {
@@ -24,6 +24,8 @@ pub(super) struct Member {
     pub(super) clock: SteppingClock,
     /// One from each proxy, and a last one from `run --primary`.
     pub(super) routes: Vec<Relay>,
+    /// It has no delay and no faults, and follows a failover.
+    pub(super) probe_route: Relay,
 }
 
 pub(super) struct Deployment<'a> {
@@ -32,12 +34,12 @@ pub(super) struct Deployment<'a> {
     pub(super) journal: &'a Arc<Journal>,
     pub(super) proxies: Vec<Proxy>,
     pub(super) proxy_clocks: Vec<SteppingClock>,
+    /// Programs reach each proxy through its tap.
+    taps: Vec<Tap>,
     /// For libraries, which know one address. Each leads to its proxy, or to the next while that one fails.
     pub(super) balancers: Vec<Relay>,
     pub(super) members: Vec<Member>,
     pub(super) upstream: Server,
-    /// A route between sites that never fails, on which R is measured.
-    pub(super) reference: Relay,
     pub(super) max_ttl: Duration,
     pub(super) has_moved: bool,
 }
@@ -50,10 +52,10 @@ impl<'a> Deployment<'a> {
             round,
             journal,
             proxies: Vec::new(),
-            proxy_clocks: (0..PROXIES).map(|_| SteppingClock::new()).collect(),
+            proxy_clocks: (0..round.proxies).map(|_| SteppingClock::new()).collect(),
+            taps: Vec::new(),
             balancers: Vec::new(),
             members: Vec::new(),
-            reference: Relay::start_distant(upstream.address(), round.seed, round.distance),
             upstream,
             max_ttl: 2 * LONG_TTL,
             has_moved: false,
@@ -62,13 +64,15 @@ impl<'a> Deployment<'a> {
             deployment.add_server().await;
         }
 
-        for index in 0..PROXIES {
+        for index in 0..round.proxies {
             let options = deployment.options(index).set("new_set", "at_once").await_ready();
             let proxy = Proxy::start(&run.proxy, options).await;
-            deployment.balancers.push(Relay::start(proxy.address()));
+            let tap = Tap::start(index, proxy.address(), journal).await;
+            deployment.balancers.push(Relay::start(&tap.address));
+            deployment.taps.push(tap);
             deployment.proxies.push(proxy);
         }
-        deployment.wait_for_primaries(PROXIES - 1).await.expect("a new set becomes ready");
+        deployment.wait_for_primaries(round.proxies - 1, Duration::ZERO).await.expect("a new set becomes ready");
         deployment.configure_jobs();
         deployment
     }
@@ -81,13 +85,18 @@ impl<'a> Deployment<'a> {
             let round_trip = if is_local { Duration::ZERO } else { self.round.distance };
             Relay::start_distant(server.address(), self.round.seed, round_trip)
         };
-        let routes = (0..=PROXIES).map(route).collect();
-        self.members.push(Member { server, clock, routes });
+        let routes = (0..=self.round.proxies).map(route).collect();
+        let probe_route = Relay::start(server.address());
+        self.members.push(Member { server, clock, routes, probe_route });
     }
 
-    /// Returns the addresses of all proxies, beginning with `first`.
-    pub(super) fn addresses(&self, first: usize) -> Vec<String> {
-        self.proxies.iter().cycle().skip(first).take(PROXIES).map(Proxy::address).collect()
+    pub(super) fn addresses(&self) -> Arc<[String]> {
+        self.proxies.iter().map(Proxy::address).collect()
+    }
+
+    /// Returns the addresses of all proxies for a program, beginning with `first`.
+    pub(super) fn tapped_addresses(&self, first: usize) -> Vec<String> {
+        self.taps.iter().cycle().skip(first).take(self.taps.len()).map(|tap| tap.address.clone()).collect()
     }
 
     pub(super) fn site_of(&self, proxy: usize) -> usize {
@@ -96,7 +105,7 @@ impl<'a> Deployment<'a> {
 
     /// Gives the current settings to all later `run --primary` jobs.
     pub(super) fn configure_jobs(&self) {
-        let mut arguments = self.primaries(PROXIES);
+        let mut arguments = self.primaries(self.round.proxies);
         arguments.push(format!("--set=max_ttl_ms={}", self.max_ttl.as_millis()));
         self.journal.entries().direct_arguments = arguments;
     }
@@ -104,14 +113,18 @@ impl<'a> Deployment<'a> {
     /// Call this before the proxy fails.
     pub(super) fn begin_outage(&self, proxy: usize, cause: Cause) {
         self.journal.begin_outage(proxy, cause);
-        self.balancers[proxy].redirect(self.proxies[(proxy + 1) % PROXIES].address());
+        self.rebalance();
     }
 
     pub(super) fn end_outages(&self) {
-        for (balancer, proxy) in self.balancers.iter().zip(&self.proxies) {
-            balancer.redirect(proxy.address());
-        }
         self.journal.end_outages();
+        self.rebalance();
+    }
+
+    fn rebalance(&self) {
+        for (home, balancer) in self.balancers.iter().enumerate() {
+            balancer.redirect(self.taps[self.journal.sound_proxy(home, self.taps.len())].address.clone());
+        }
     }
 
     /// Starts a proxy again, with the current settings.
@@ -125,16 +138,15 @@ impl<'a> Deployment<'a> {
         for proxy in &self.proxies {
             let log = proxy.log();
             if proxy.exit_status().is_some() || log.contains("panicked") {
-                self.journal
-                    .entries()
-                    .refusals
-                    .push((self.journal.now(), format!("a proxy panicked or exited:\n{log}")));
+                let now = self.journal.now();
+                self.journal.entries().refusals.push((now..now, format!("a proxy panicked or exited:\n{log}")));
             }
         }
     }
 
-    pub(super) async fn wait_for_primaries(&self, via: usize) -> Result<(), String> {
-        let waited = self.operate(via, &["primaries", "--wait", "30s"]).await;
+    pub(super) async fn wait_for_primaries(&self, via: usize, copying: Duration) -> Result<(), String> {
+        let limit = format!("{}s", 30 + copying.as_secs());
+        let waited = self.operate(via, &["primaries", "--wait", &limit]).await;
         waited.map_err(|output| format!("{output}\n{}", self.latest_logs()))
     }
 
@@ -169,6 +181,7 @@ impl<'a> Deployment<'a> {
             .drive(options)
             .set("upstream", self.upstream.address())
             .set("max_ttl_ms", self.max_ttl.as_millis());
+        let options = if self.round.has_many_proxies() { options.set("worker_threads", 1) } else { options };
         let options = if self.has_moved {
             options.set("adopt", format!("['adopted:*', '{MOVING}']"))
         } else {

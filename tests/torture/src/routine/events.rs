@@ -6,20 +6,22 @@ use support::resp::encode_command;
 use support::{Fault, Kind, Random, Relay, Server, ServerOptions, TIMEOUT};
 use tokio::time::sleep;
 
-use super::deployment::{Deployment, MOVING, Member, PROXIES};
+use super::deployment::{Deployment, MOVING, Member};
 use super::journal::{Cause, Occurrence};
 use super::plan::{Client, Event, Operator, Primary, Proxy, SHORT_TTL};
 use crate::stepping::SteppingClock;
 
 /// The proxy's default. A slower member does not count for R.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time to copy a round's 2,000 locks, by which the guarantees extend `primaries --wait`.
+const REFILL_ROUND_TRIPS: u32 = 250;
 
 impl Deployment<'_> {
     /// Returns when the next event may follow. The error is the output of an operator's command that failed.
     pub(super) async fn undergo(&mut self, event: Event, random: &mut Random) -> Result<(), String> {
         // Consecutive failures of different members are the dangerous ones.
         let member = self.journal.entries().events.len() % self.members.len();
-        let proxy = random.below(PROXIES);
+        let proxy = random.below(self.round.proxies);
         let span = Duration::from_millis(random.between(1_000, 7_000));
         let start = self.journal.now();
         println!("  {start:.1?}: {event:?} (member {member}, proxy {proxy}, {span:.1?})");
@@ -36,7 +38,9 @@ impl Deployment<'_> {
 
         let end = self.journal.now();
         if outcome.is_ok() {
-            outcome = self.wait_for_primaries(proxy).await;
+            let may_refill = matches!(event, Event::Primary(_) | Event::Site);
+            let copying = if may_refill { REFILL_ROUND_TRIPS * self.round.distance } else { Duration::ZERO };
+            outcome = self.wait_for_primaries(proxy, copying).await;
         }
         self.end_outages();
 
@@ -47,7 +51,7 @@ impl Deployment<'_> {
     }
 
     async fn fail_primary(&mut self, failure: Primary, index: usize, span: Duration, random: &mut Random) {
-        let Member { server, clock, routes } = &mut self.members[index];
+        let Member { server, clock, routes, .. } = &mut self.members[index];
         match failure {
             Primary::Restarts => server.restart().await,
             Primary::Killed => {
@@ -69,10 +73,13 @@ impl Deployment<'_> {
             }
             Primary::Slow => {
                 let delay = Duration::from_millis(random.pick(&[100, 400, 700, 1_500]));
-                let reference = (delay < NODE_TIMEOUT).then_some(&self.reference);
-                impair(routes.iter().chain(reference), Fault::latency(delay / 2), span).await;
+                let start = self.journal.now();
+                impair(routes.iter(), Fault::latency(delay / 2), span).await;
                 // The event lasts until the last late reply has arrived.
                 sleep(delay).await;
+                if delay < NODE_TIMEOUT {
+                    self.journal.entries().timing.slowdowns.push((start..self.journal.now(), delay));
+                }
             }
             Primary::RefusesWrites => refuse_writes(server, span, random).await,
             Primary::FailsOver => fail_over(&mut self.members[index]).await,
@@ -110,9 +117,11 @@ impl Deployment<'_> {
     }
 
     async fn fail_site(&mut self, site: usize, span: Duration) -> Result<(), String> {
-        let proxies: Vec<_> = (0..PROXIES).filter(|proxy| self.site_of(*proxy) == site).collect();
+        let proxies: Vec<_> = (0..self.round.proxies).filter(|proxy| self.site_of(*proxy) == site).collect();
         for &proxy in &proxies {
             self.begin_outage(proxy, Cause::Crash);
+        }
+        for &proxy in &proxies {
             self.proxies[proxy].kill();
         }
         self.members[site].server.kill();
@@ -189,7 +198,7 @@ impl Deployment<'_> {
     /// Restarts the proxies one by one, as an upgrade does.
     async fn roll_out(&mut self) -> Result<(), String> {
         self.configure_jobs();
-        for index in 0..PROXIES {
+        for index in 0..self.round.proxies {
             self.restart_proxy(index).await?;
         }
         Ok(())
@@ -246,7 +255,7 @@ async fn fail_over(member: &mut Member) {
     successor.replicate(&member.server).await;
     successor.promote().await;
 
-    for route in &member.routes {
+    for route in member.routes.iter().chain([&member.probe_route]) {
         route.redirect(successor.address());
     }
     member.server = successor;

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use support::contention::Request;
 
+use super::periods::{Period, overlap};
 use super::plan::{Client, Event};
-
-pub(super) type Period = Range<Duration>;
+use super::timing::Timing;
 
 pub(super) struct Journal {
     pub(super) began: Instant,
@@ -22,10 +21,9 @@ pub(super) struct Entries {
     pub(super) events: Vec<Occurrence>,
     pub(super) outages: Vec<Outage>,
     pub(super) locks: BTreeMap<String, Lock>,
-    /// The round trips from which R is taken.
-    pub(super) probes: Vec<Period>,
+    pub(super) timing: Timing,
     /// Operator's commands that failed, and proxies that panicked or exited.
-    pub(super) refusals: Vec<(Duration, String)>,
+    pub(super) refusals: Vec<(Period, String)>,
     /// How the clients of which proxy are to misbehave now.
     pub(super) misbehaviour: Option<(Client, usize)>,
     /// The current arguments of `run --primary`.
@@ -60,11 +58,15 @@ pub(super) enum Cause {
 /// The history of one lock.
 #[derive(Default)]
 pub(super) struct Lock {
+    /// The longest ttl that was requested under load.
+    pub(super) ttl: Duration,
     pub(super) calls: Vec<Call>,
     pub(super) requests: Vec<Request>,
     pub(super) holds: Vec<Hold>,
     /// When a holder crashed.
     pub(super) crashes: Vec<Duration>,
+    /// The requests of programs that a proxy's failure has hit, each with that proxy.
+    pub(super) stranded: Vec<(usize, Period)>,
 }
 
 #[derive(Debug, Clone)]
@@ -82,7 +84,7 @@ pub(super) enum Step {
     Take(Duration),
     Renew,
     Release,
-    /// The retry of a release that may have run.
+    /// A release that need not find its lock: a retry, or one that a brief ttl did not outlast.
     ReleaseAgain,
     /// A renewal after the release, which must be refused.
     Revive,
@@ -97,6 +99,10 @@ pub(super) enum Reply {
     Error(String),
     /// The connection ended, or the client timed out.
     Missing,
+    /// The client could not connect or write, so no proxy has the request.
+    Unsent,
+    /// The client closed its connection on purpose.
+    GaveUp,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -131,6 +137,26 @@ impl Journal {
         self.entries().outages_at(Some(proxy), now..now).map(|outage| outage.cause).next()
     }
 
+    /// Returns the first of `count` proxies that is not failing, beginning with `first`.
+    pub(super) fn sound_proxy(&self, first: usize, count: usize) -> usize {
+        let mut proxies = (first..first + count).map(|proxy| proxy % count);
+        proxies.find(|proxy| self.failure_of(*proxy).is_none()).expect("no event fails all proxies")
+    }
+
+    /// Whether the call has failed at a failing proxy, so that its client retries elsewhere.
+    pub(super) fn needs_retry(&self, call: &Call) -> bool {
+        call.reply.is_failure() && call.proxy.is_some() && self.entries().outages_of(call).next().is_some()
+    }
+
+    pub(super) fn add_call(&self, lock: &str, ttl: Duration, call: &Call) {
+        let mut entries = self.entries();
+        let lock = entries.lock(lock);
+        if call.step != Step::TakeFree {
+            lock.ttl = lock.ttl.max(ttl);
+        }
+        lock.calls.push(call.clone());
+    }
+
     pub(super) fn begin_outage(&self, proxy: usize, cause: Cause) {
         self.entries().outages.push(Outage { proxy, cause, during: self.now()..Duration::MAX });
     }
@@ -159,6 +185,17 @@ impl Entries {
     }
 }
 
+impl Lock {
+    pub(super) fn stranded_during(&self, call: &Call) -> impl Iterator<Item = &(usize, Period)> {
+        self.stranded.iter().filter(|(_, during)| overlap(during, &call.during))
+    }
+
+    pub(super) fn add_hold(&mut self, hold: Hold) {
+        self.requests.push(hold.request.clone());
+        self.holds.push(hold);
+    }
+}
+
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let client = self.proxy.map_or("a program".to_owned(), |proxy| format!("proxy {proxy}"));
@@ -168,14 +205,6 @@ impl fmt::Display for Call {
 
 impl Reply {
     pub(super) fn is_failure(&self) -> bool {
-        matches!(self, Self::Error(_) | Self::Missing)
+        matches!(self, Self::Error(_) | Self::Missing | Self::Unsent)
     }
-}
-
-pub(super) fn overlap(one: &Period, other: &Period) -> bool {
-    one.start <= other.end && other.start <= one.end
-}
-
-pub(super) fn length(period: &Period) -> Duration {
-    period.end.saturating_sub(period.start)
 }

@@ -7,13 +7,60 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::claim::Kind;
+
 /// Outlasts a round, so that no expiry hides a blocked lock.
 pub(super) const LONG_TTL: Duration = Duration::from_secs(300);
 /// The minimum that the guarantees cover.
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(10);
+/// For locks that may be left to expire.
+pub(super) const BRIEF_TTL: Duration = Duration::from_secs(1);
 
-/// The members and the round trip in ms. Their number is odd, so that each meets both ttls.
-const LAYOUTS: [(usize, u64); 5] = [(3, 20), (3, 60), (5, 20), (3, 2), (3, 20)];
+/// The members, the round trip in ms, and the proxies. Their number is odd, so that each meets both ttls.
+const LAYOUTS: [(usize, u64, usize); 5] = [(3, 60, 4), (3, 20, 4), (3, 20, 24), (5, 20, 4), (3, 2, 8)];
+
+/// About as many as fit into a round. A longer round repeats them.
+const CROWDS_PER_ROUND: usize = 6;
+const SEMAPHORE: Kind = Kind::Permits(40);
+const CROWDED: [Kind; 11] = [
+    Kind::Plain,
+    Kind::Fenced,
+    Kind::Session,
+    Kind::Shared,
+    SEMAPHORE,
+    Kind::Several,
+    Kind::Adopted,
+    Kind::Deleted,
+    Kind::Hash,
+    Kind::Reentrant,
+    Kind::TakeOrKeep,
+];
+/// These suffer most from distance, so every round at 60 ms begins with them.
+const DISTANT_CROWDS: [Crowd; 3] = [
+    Crowd { kind: SEMAPHORE, demand: Demand::Polls, size: 80 },
+    Crowd { kind: Kind::Reentrant, demand: Demand::Polls, size: 100 },
+    Crowd { kind: Kind::Plain, demand: Demand::Arrives, size: 100 },
+];
+
+/// Many rivals for one lock.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Crowd {
+    pub(super) kind: Kind,
+    pub(super) demand: Demand,
+    pub(super) size: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// A closed loop without `WAIT`.
+    Polls,
+    /// A closed loop with a long `WAIT`.
+    Queues,
+    /// An open loop. Each client asks once, with an `OWNER` and a short `WAIT` if its kind of lock has them.
+    Arrives,
+    /// The same, but some clients disconnect before the reply.
+    Leaves,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Event {
@@ -98,17 +145,26 @@ pub(super) struct Round {
     pub(super) number: usize,
     pub(super) seed: u64,
     pub(super) members: usize,
+    pub(super) proxies: usize,
     /// The round trip between two sites.
     pub(super) distance: Duration,
     /// That of the contended locks.
     pub(super) ttl: Duration,
     pub(super) events: Vec<Event>,
+    pub(super) crowds: Vec<Crowd>,
+}
+
+impl Round {
+    /// Whether two cores can run its proxies only with one thread each, and with slower crowds.
+    pub(super) fn has_many_proxies(&self) -> bool {
+        self.proxies > 4
+    }
 }
 
 impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { number, members, distance, ttl, .. } = self;
-        write!(f, "round {number}: {members} members, {distance:?} apart, ttl {ttl:?}")
+        let Self { number, members, proxies, distance, ttl, .. } = self;
+        write!(f, "round {number}: {members} members, {distance:?} apart, {proxies} proxies, ttl {ttl:?}")
     }
 }
 
@@ -116,14 +172,38 @@ impl fmt::Display for Round {
 pub(super) fn rounds(seed: u64) -> impl Iterator<Item = Round> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut seeds = StdRng::seed_from_u64(random.random());
+    let mut shuffler = StdRng::seed_from_u64(seeds.random());
+    let mut deck = std::iter::repeat_with(move || all_crowds(&mut shuffler)).flatten();
     let schedules = std::iter::repeat_with(move || deal(&mut random)).flatten();
     schedules.enumerate().map(move |(number, (ttl, mut events))| {
         // It leaves four members, and the next change would have to wait for ten minutes.
         events.sort_by_key(|event| *event == Event::Operator(Operator::ChangesMembers));
 
-        let (members, round_trip_ms) = LAYOUTS[number % LAYOUTS.len()];
-        Round { number, seed: seeds.random(), members, distance: Duration::from_millis(round_trip_ms), ttl, events }
+        let (members, round_trip_ms, proxies) = LAYOUTS[number % LAYOUTS.len()];
+        let mut crowds = if round_trip_ms == 60 { DISTANT_CROWDS.to_vec() } else { Vec::new() };
+        crowds.extend(deck.by_ref().take(CROWDS_PER_ROUND - crowds.len()));
+
+        let distance = Duration::from_millis(round_trip_ms);
+        Round { number, seed: seeds.random(), members, proxies, distance, ttl, events, crowds }
     })
+}
+
+/// Returns each kind of lock with each demand that it can have, in random order.
+fn all_crowds(random: &mut StdRng) -> Vec<Crowd> {
+    let mut crowds = Vec::new();
+    for kind in CROWDED {
+        let demands: &[_] = if kind.is_adopted() {
+            &[Demand::Polls, Demand::Arrives]
+        } else {
+            &[Demand::Polls, Demand::Queues, Demand::Arrives, Demand::Leaves]
+        };
+        for &demand in demands {
+            let size = if kind == SEMAPHORE || random.random() { 100 } else { random.random_range(20..100) };
+            crowds.push(Crowd { kind, demand, size });
+        }
+    }
+    crowds.shuffle(random);
+    crowds
 }
 
 /// Deals all events to four rounds. Blocking ones get the short ttl, or they would excuse the rest of their round.

@@ -10,9 +10,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
+use super::claim::Claim;
 use super::deployment::Deployment;
 use super::journal::{Journal, Reply, Step};
-use super::worker::Claim;
 
 /// The name of each library, its folder in `tests/interop/locks`, and how it reports a held lock.
 pub(super) const LIBRARIES: [[&str; 3]; 2] =
@@ -139,7 +139,7 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(deployment: &Deployment<'_>, via: Option<usize>) -> Self {
-        let proxies = via.map(|first| deployment.addresses(first));
+        let proxies = via.map(|first| deployment.tapped_addresses(first));
         Self { binary: deployment.run.proxy.clone(), proxies, journal: Arc::clone(deployment.journal), job: None }
     }
 

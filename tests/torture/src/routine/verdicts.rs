@@ -1,20 +1,24 @@
 //! Judges the history of one lock. A primary's failure excuses nothing: only that of a proxy or a client does.
+//!
+//! All limits follow from the configured delays. A starved machine widens none: it turns a violation into a suspicion.
+
+mod contention;
+mod progress;
 
 use std::time::Duration;
 
 use support::History;
-use support::contention::{Contention, Mode, Request};
+use support::contention::Mode;
 use support::history::Answer;
 
-use super::journal::{Call, Cause, Entries, Hold, Lock, Period, Reply, Step, length, overlap};
-use crate::sites::findings::{listing, probes_around};
+use super::journal::{Call, Cause, Entries, Hold, Lock, Reply, Step};
+use super::periods::{Period, length, overlap, union};
+use super::plan::SHORT_TTL;
 
 /// By how much a failure may delay a reply.
 pub(super) const MAX_DELAY: Duration = Duration::from_secs(3);
 /// The round trips that a contended command takes without any failure.
 const USUAL_ROUND_TRIPS: u32 = 4;
-/// For how long a new proxy may not know of a queue.
-const NEW_PROXY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Harm {
@@ -27,6 +31,8 @@ pub(super) enum Harm {
     Blocked,
     FalseNull,
     Overtaken,
+    /// The lock stayed free while clients kept asking for it.
+    Idle,
     Operator,
 }
 
@@ -39,18 +45,30 @@ pub(super) struct Violation {
 #[derive(Default)]
 pub(super) struct Verdict {
     pub(super) violations: Vec<Violation>,
+    /// Violations that a starved machine may have caused.
+    pub(super) suspicions: Vec<Violation>,
     /// For each call that was judged, when it was answered and for how long no holder explains that.
     pub(super) delays: Vec<(Duration, Duration)>,
     /// Calls that a failed proxy left unanswered.
     pub(super) interrupted: usize,
     /// Other calls while the lock was not covered.
     pub(super) uncovered: usize,
+    /// Calls that were not judged, or not fully, because the machine was starved.
+    pub(super) starved: usize,
+    /// The longest time for which the lock was free and in demand.
+    pub(super) longest_idle: Duration,
     pub(super) nulls: usize,
     pub(super) ordered_pairs: usize,
 }
 
-pub(super) fn judge(entries: &Entries, lock: &Lock, ttl: Duration) -> Verdict {
-    let mut judge = Judge { entries, lock, uncovered: uncovered(entries, lock, ttl), verdict: Verdict::default() };
+pub(super) fn judge(entries: &Entries, lock: &Lock) -> Verdict {
+    let mut judge = Judge {
+        entries,
+        lock,
+        uncovered: uncovered(entries, lock),
+        aftermath: aftermath(entries, lock),
+        verdict: Verdict::default(),
+    };
     judge.exclusion();
     for call in &lock.calls {
         judge.call(call);
@@ -58,30 +76,55 @@ pub(super) fn judge(entries: &Entries, lock: &Lock, ttl: Duration) -> Verdict {
     for request in &lock.requests {
         judge.contention(request);
     }
+    judge.progress();
     judge.verdict
 }
 
+/// A record outlasts its ttl by the drift allowance and a few round trips.
+pub(super) fn lifetime(ttl: Duration) -> Duration {
+    ttl * 105 / 100
+}
+
 /// Returns the periods in which a request whose client or proxy has failed may block the lock.
-fn uncovered(entries: &Entries, lock: &Lock, ttl: Duration) -> Vec<Period> {
-    // A record outlasts its ttl by the drift allowance and a few round trips.
-    let lifetime = ttl * 105 / 100;
-    let mut periods: Vec<_> = lock.crashes.iter().map(|at| *at..*at + lifetime).collect();
-    for call in &lock.calls {
-        let is_renewal = matches!(call.step, Step::Renew | Step::Revive);
-        let may_be_abandoned = call.proxy.is_none() || call.reply.is_failure() && !is_renewal;
-        // A draining proxy answers every request that it runs.
-        for outage in entries.outages_of(call).filter(|outage| may_be_abandoned && outage.cause != Cause::Drain) {
-            let last_write = if outage.cause == Cause::Crash { outage.during.start } else { outage.during.end };
-            periods.push(call.during.start..last_write + lifetime);
+fn uncovered(entries: &Entries, lock: &Lock) -> Vec<Period> {
+    let mut abandoned = Vec::new();
+    for call in lock.calls.iter().filter(|call| !matches!(call.step, Step::Renew | Step::Revive)) {
+        match (call.proxy, &call.reply) {
+            (Some(proxy), Reply::Error(_) | Reply::Missing | Reply::GaveUp) => {
+                abandoned.push((proxy, call.during.clone()));
+            }
+            (Some(_), Reply::Yes | Reply::No | Reply::Unsent) => {}
+            (None, _) => abandoned.extend(lock.stranded_during(call).cloned()),
         }
     }
-    periods
+
+    let mut periods: Vec<_> = lock.crashes.iter().map(|at| *at..*at + lifetime(lock.ttl)).collect();
+    for (proxy, during) in abandoned {
+        for outage in entries.outages_at(Some(proxy), during.clone()) {
+            let last_write = match outage.cause {
+                // A draining proxy answers every request that it runs.
+                Cause::Drain => continue,
+                Cause::Crash => during.end.min(outage.during.end),
+                Cause::Isolation => outage.during.end,
+            };
+            periods.push(during.start..last_write + lifetime(lock.ttl));
+        }
+    }
+    union(periods)
+}
+
+/// Returns the periods in which a command that failed on a starved machine may block the lock.
+fn aftermath(entries: &Entries, lock: &Lock) -> Vec<Period> {
+    let failed = lock.calls.iter().filter(|call| call.reply.is_failure() && entries.outages_of(call).next().is_none());
+    let starved = failed.filter(|call| entries.timing.is_starved(&call.during));
+    union(starved.map(|call| call.during.start..call.during.end + lifetime(lock.ttl)))
 }
 
 struct Judge<'a> {
     entries: &'a Entries,
     lock: &'a Lock,
     uncovered: Vec<Period>,
+    aftermath: Vec<Period>,
     verdict: Verdict,
 }
 
@@ -104,19 +147,17 @@ impl Judge<'_> {
         }
 
         for overlap in history.overlaps() {
-            self.note(Harm::TwoHolders, overlap.from, &overlap.to_string());
+            let evidence = overlap.to_string();
+            self.verdict.violations.push(Violation { harm: Harm::TwoHolders, at: overlap.from, evidence });
         }
         for violation in history.order_violations() {
-            self.note(Harm::FenceOrder, Duration::ZERO, &violation.to_string());
+            let evidence = violation.to_string();
+            self.verdict.violations.push(Violation { harm: Harm::FenceOrder, at: Duration::ZERO, evidence });
         }
     }
 
     fn call(&mut self, call: &Call) {
-        let causes: Vec<_> = self.entries.outages_of(call).map(|outage| outage.cause).collect();
-        let is_isolated = causes.contains(&Cause::Isolation);
-        // An isolated proxy reports its own timeout as an error.
-        let is_interrupted = if is_isolated { call.reply.is_failure() } else { call.reply == Reply::Missing };
-        if is_interrupted && !causes.is_empty() {
+        if self.is_interrupted(call) {
             self.verdict.interrupted += 1;
             return;
         }
@@ -125,17 +166,38 @@ impl Judge<'_> {
             return;
         }
 
-        let delay = if is_isolated { Duration::ZERO } else { self.delay(call) };
-        self.verdict.delays.push((call.during.end, delay));
+        let delay = if self.is_isolated(call) { Duration::ZERO } else { self.delay(call) };
+        if self.is_starved(&call.during) {
+            self.verdict.starved += 1;
+        } else {
+            self.verdict.delays.push((call.during.end, delay));
+        }
+
         let harm = match (call.step, &call.reply) {
             (Step::TakeFree, reply) if *reply != Reply::Yes => Harm::Blocked,
-            (_, Reply::Error(_) | Reply::Missing) => Harm::Error,
+            (_, reply) if reply.is_failure() => Harm::Error,
             (Step::Renew | Step::Release, Reply::No) => Harm::Lost,
             (Step::Revive, Reply::Yes) => Harm::Revived,
-            _ if delay > MAX_DELAY && delay > MAX_DELAY + USUAL_ROUND_TRIPS * self.round_trip(call) => Harm::Late,
+            _ if delay > MAX_DELAY + USUAL_ROUND_TRIPS * self.entries.timing.round_trip(&call.during) => Harm::Late,
             _ => return,
         };
-        self.note(harm, call.during.end, &call.to_string());
+        // A lock is lost before the call that shows it.
+        let lead = if harm == Harm::Lost { SHORT_TTL } else { Duration::ZERO };
+        self.note(harm, &(call.during.start.saturating_sub(lead)..call.during.end), call.to_string());
+    }
+
+    fn is_interrupted(&self, call: &Call) -> bool {
+        match call.reply {
+            Reply::Missing | Reply::Unsent => self.entries.outages_of(call).next().is_some(),
+            // A library reports a lost connection as an error, and an isolated proxy its own timeout.
+            Reply::Error(_) if call.proxy.is_none() => self.lock.stranded_during(call).next().is_some(),
+            Reply::Error(_) => self.is_isolated(call),
+            Reply::Yes | Reply::No | Reply::GaveUp => false,
+        }
+    }
+
+    fn is_isolated(&self, call: &Call) -> bool {
+        self.entries.outages_of(call).any(|outage| outage.cause == Cause::Isolation)
     }
 
     /// For a waiter, this is the longest time in which the lock had no holder, or by which it overran its wait.
@@ -157,77 +219,17 @@ impl Judge<'_> {
         longest.max(call.during.end.saturating_sub(free_since))
     }
 
-    /// Checks that the request's null was true, and that it was not overtaken.
-    fn contention(&mut self, request: &Request) {
-        let during = request.sent..request.answered;
-        // A waiter for several keys takes turns, and a program does not show when it has sent its request.
-        let has_place = !request.wait.is_zero() && request.keys.len() == 1 && self.lock.calls[0].proxy.is_some();
-        if !self.is_covered(&during) || !(request.is_null() || has_place) {
-            return;
-        }
-
-        // The oracles are too slow for a whole round, and most nulls have an obvious reason.
-        self.verdict.nulls += usize::from(request.is_null());
-        if request.wait.is_zero() && self.met_exclusive_holder(request) {
-            return;
-        }
-        let requests = self.neighbours(request);
-        let contention = Contention { requests: &requests, probes: &probes_around(&requests, &self.entries.probes) };
-
-        if request.is_null() && contention.false_nulls().contains(&request) {
-            self.note(Harm::FalseNull, request.answered, &format!("{during:.3?}\n{}", listing(contention)));
-        }
-        if !has_place || self.is_unordered(request) {
-            return;
-        }
-        self.verdict.ordered_pairs += contention.ordered_pairs().filter(|(waiter, _)| *waiter == request).count();
-        for (_, later) in contention.overtaken().into_iter().filter(|(waiter, _)| *waiter == request) {
-            if !self.is_unordered(later) && !contention.had_spare_permit(later) {
-                let evidence = format!("{:.3?} by {:.3?}\n{}", request.sent, later.sent, listing(contention));
-                self.note(Harm::Overtaken, later.answered, &evidence);
-            }
-        }
-    }
-
-    fn met_exclusive_holder(&self, request: &Request) -> bool {
-        self.lock.holds.iter().any(|Hold { request: rival, until, .. }| {
-            let conflicts = || rival.mode == Mode::Exclusive && rival.keys.iter().any(|key| request.keys.contains(key));
-            overlap(&(rival.sent..*until), &(request.sent..request.answered)) && conflicts()
-        })
-    }
-
-    /// Returns `request`, and the holders and waiters around it. Their nulls are judged in their own turn.
-    fn neighbours(&self, request: &Request) -> Vec<Request> {
-        let around = request.sent.saturating_sub(MAX_DELAY)..request.answered;
-        let mut requests = vec![request.clone()];
-        for other in &self.lock.requests {
-            let may_block = other.released.is_some() || !other.wait.is_zero();
-            if may_block
-                && overlap(&(other.sent..other.released.unwrap_or(other.answered)), &around)
-                && other != request
-            {
-                requests.push(Request { has_failed: other.released.is_none(), ..other.clone() });
-            }
-        }
-        requests
-    }
-
-    /// Whether the request's proxy was failing, or in its first second.
-    fn is_unordered(&self, request: &Request) -> bool {
-        let period = request.sent.saturating_sub(NEW_PROXY)..request.answered;
-        self.entries.outages_at(Some(request.proxy), period).next().is_some()
-    }
-
     fn is_covered(&self, period: &Period) -> bool {
         !self.uncovered.iter().any(|uncovered| overlap(uncovered, period))
     }
 
-    fn round_trip(&self, call: &Call) -> Duration {
-        Contention { requests: &[], probes: &self.entries.probes }.round_trip(call.during.clone())
+    fn is_starved(&self, period: &Period) -> bool {
+        self.entries.timing.is_starved(period) || self.aftermath.iter().any(|aftermath| overlap(aftermath, period))
     }
 
-    fn note(&mut self, harm: Harm, at: Duration, evidence: &str) {
-        self.verdict.violations.push(Violation { harm, at, evidence: evidence.to_owned() });
+    fn note(&mut self, harm: Harm, during: &Period, evidence: String) {
+        let list = if self.is_starved(during) { &mut self.verdict.suspicions } else { &mut self.verdict.violations };
+        list.push(Violation { harm, at: during.end, evidence });
     }
 }
 

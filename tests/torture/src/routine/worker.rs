@@ -7,13 +7,16 @@ use support::Random;
 use support::contention::{Mode, Request};
 use tokio::time::sleep;
 
-use super::commands::{Commands, Kind};
-use super::deployment::PROXIES;
-use super::journal::{Call, Grant, Hold, Journal, Reply, Step};
-use super::plan::{Client as Misbehaviour, SHORT_TTL};
+use super::claim::{Claim, Kind};
+use super::commands::Commands;
+use super::journal::{Call, Hold, Journal, Reply, Step};
+use super::periods::length;
+use super::plan::{BRIEF_TTL, Client as Misbehaviour, SHORT_TTL};
 use super::programs::{self, Library, Package, Run};
+use super::verdicts::lifetime;
 
-pub(super) const PERMITS: usize = 2;
+/// A site's failure or a rolling restart can interrupt a call at consecutive proxies.
+pub(super) const ATTEMPTS: usize = 4;
 
 pub(super) enum Client {
     Commands(Commands),
@@ -30,19 +33,14 @@ pub(super) enum Role {
     Waiter,
     /// Holds a lock of its own for the whole round. With no rival at a failing proxy, the lock is always covered.
     Keeper,
-}
-
-/// A lock that a worker requests or holds.
-pub(super) struct Claim {
-    pub(super) keys: Vec<String>,
-    pub(super) mode: Mode,
-    pub(super) ttl: Duration,
-    pub(super) grant: Grant,
-    pub(super) valid_until: Duration,
+    /// Takes the lock with a brief ttl, and lets it expire.
+    Expirer,
 }
 
 pub(super) struct Worker {
     pub(super) lock: String,
+    /// For a program, the kind of raw command that takes the same lock.
+    pub(super) kind: Kind,
     pub(super) ttl: Duration,
     pub(super) client: Client,
     pub(super) role: Role,
@@ -55,63 +53,62 @@ pub(super) struct Worker {
 impl Worker {
     pub(super) async fn work(mut self) {
         while !self.journal.entries().is_stopping {
-            sleep(Duration::from_millis(self.random.between(50, 150))).await;
-            self.take_turn().await;
+            let longest_pause_ms = if self.role == Role::Expirer { 900 } else { 150 };
+            sleep(Duration::from_millis(self.random.between(50, longest_pause_ms))).await;
+
+            let mut claim = self.claim();
+            let wait = self.wait();
+            if let Some(request) = self.take(&mut claim, wait).await {
+                self.use_lock(request, claim).await;
+            }
         }
     }
 
     /// Takes every key and permit of the lock, which must be free.
     pub(super) async fn take_free(mut self) {
-        let mut claim = self.claim("abc", Mode::Exclusive);
-        for _ in 0..if claim.mode == Mode::Exclusive { 1 } else { PERMITS } {
+        let mut claim = Claim::new(self.kind, &self.lock, self.ttl);
+        for _ in 0..if let Kind::Permits(permits) = self.kind { permits } else { 1 } {
             self.call(Step::TakeFree, &mut claim).await;
         }
     }
 
-    async fn take_turn(&mut self) {
-        if let Client::Commands(commands) = &mut self.client
-            && self.journal.failure_of(self.home).is_none()
-        {
-            commands.move_to(self.home);
+    /// Chooses the keys and the mode, for the kinds that have that choice.
+    pub(super) fn claim(&mut self) -> Claim {
+        let mut claim = Claim::new(self.kind, &self.lock, self.ttl);
+        match self.kind {
+            // Any two such claims have a key in common.
+            Kind::Several => {
+                claim.keys.rotate_left(self.random.below(3));
+                claim.keys.pop();
+            }
+            Kind::Shared => claim.mode = self.random.pick(&[Mode::Exclusive, Mode::Shared]),
+            _ => {}
         }
-        let keys = self.random.pick(&["ab", "bc", "ca"]);
-        let mode = self.random.pick(&[Mode::Exclusive, Mode::Shared]);
-        let mut claim = self.claim(keys, mode);
-        let wait = self.wait();
-
-        let take = self.call(Step::Take(wait), &mut claim).await;
-        let mut request = Request {
-            proxy: take.proxy.unwrap_or(self.home),
-            keys: claim.keys.clone(),
-            mode: claim.mode,
-            wait,
-            sent: take.during.start,
-            answered: take.during.end,
-            released: None,
-            has_failed: take.reply.is_failure(),
-        };
-        if take.reply == Reply::Yes {
-            self.use_lock(&mut request, claim).await;
-        }
-        self.journal.entries().lock(&self.lock).requests.push(request);
+        claim
     }
 
-    async fn use_lock(&mut self, request: &mut Request, mut claim: Claim) {
-        let misbehaviour = self.misbehaviour();
-        if let Client::Commands(commands) = &mut self.client
-            && matches!(misbehaviour, Some(Misbehaviour::Resets | Misbehaviour::Crashes))
-        {
-            commands.line.reset();
-            if misbehaviour == Some(Misbehaviour::Crashes) {
-                request.released = Some(request.answered);
-                return self.journal.entries().lock(&self.lock).crashes.push(request.answered);
-            }
+    /// Returns the request if it was granted.
+    pub(super) async fn take(&mut self, claim: &mut Claim, wait: Duration) -> Option<Request> {
+        if let Client::Commands(commands) = &mut self.client {
+            commands.prefer(self.home);
         }
-        self.hold(&mut claim).await;
+        let take = self.call(Step::Take(wait), claim).await;
+        let mut request = claim.request(&take, self.home);
+        if take.reply == Reply::Yes {
+            return Some(request);
+        }
 
+        // A grant may have crossed the disconnect. That explains a null, but does not count as a hold.
+        if take.reply == Reply::GaveUp {
+            request.released = Some(request.answered + lifetime(claim.ttl));
+        }
+        self.journal.entries().lock(&self.lock).requests.push(request);
+        None
+    }
+
+    pub(super) async fn release(&mut self, request: Request, mut claim: Claim) {
         let stopped = self.journal.now();
         let is_released = self.call_anywhere(Step::Release, &mut claim).await == Reply::Yes;
-        request.released = Some(self.journal.now());
 
         // A program that renews by itself reports only at the end whether it has kept the lock.
         let until = match (self.renews_itself(), is_released) {
@@ -119,12 +116,43 @@ impl Worker {
             (true, false) => request.answered,
             (false, _) => stopped.min(claim.valid_until),
         };
-        let hold = Hold { request: request.clone(), grant: claim.grant.clone(), until };
-        self.journal.entries().lock(&self.lock).holds.push(hold);
+        let request = Request { released: Some(self.journal.now()), ..request };
+        self.journal.entries().lock(&self.lock).add_hold(Hold { request, grant: claim.grant.clone(), until });
 
-        if is_released && self.kind().is_some() && self.random.percent(20) {
+        if is_released && matches!(self.client, Client::Commands(_)) && self.random.percent(20) {
             self.call(Step::Revive, &mut claim).await;
         }
+    }
+
+    async fn use_lock(&mut self, mut request: Request, mut claim: Claim) {
+        if self.role == Role::Expirer {
+            request.released = Some(request.answered + lifetime(claim.ttl) + self.margin(&request));
+            let hold = Hold { request, grant: claim.grant, until: claim.valid_until };
+            return self.journal.entries().lock(&self.lock).add_hold(hold);
+        }
+
+        let misbehaviour = self.misbehaviour();
+        if let Client::Commands(commands) = &mut self.client
+            && matches!(misbehaviour, Some(Misbehaviour::Resets | Misbehaviour::Crashes))
+        {
+            commands.line.reset();
+            if misbehaviour == Some(Misbehaviour::Crashes) {
+                request.released = Some(request.answered);
+                self.journal.entries().lock(&self.lock).crashes.push(request.answered);
+                return self.journal.entries().lock(&self.lock).requests.push(request);
+            }
+        }
+        self.hold(&mut claim).await;
+        self.release(request, claim).await;
+    }
+
+    /// An adopted lock outlasts its ttl by three round trips, or by four times a slow write (docs/protocol.md).
+    fn margin(&self, request: &Request) -> Duration {
+        if !self.kind.is_adopted() {
+            return Duration::ZERO;
+        }
+        let during = request.sent..request.answered;
+        (3 * self.journal.entries().timing.round_trip(&during)).max(4 * length(&during))
     }
 
     async fn hold(&mut self, claim: &mut Claim) {
@@ -147,13 +175,12 @@ impl Worker {
 
     /// Retries at the next proxy for as long as the proxies that it tries are failing.
     async fn call_anywhere(&mut self, mut step: Step, claim: &mut Claim) -> Reply {
-        for _ in 1..PROXIES {
+        for _ in 1..ATTEMPTS {
             let call = self.call(step, claim).await;
-            let met_outage = self.journal.entries().outages_of(&call).next().is_some();
-            if !(call.reply.is_failure() && call.proxy.is_some() && met_outage) {
+            if !self.journal.needs_retry(&call) {
                 return call.reply;
             }
-            if step == Step::Release {
+            if step == Step::Release && call.reply != Reply::Unsent {
                 step = Step::ReleaseAgain;
             }
         }
@@ -162,58 +189,33 @@ impl Worker {
 
     async fn call(&mut self, step: Step, claim: &mut Claim) -> Call {
         let sent = self.journal.now();
-        let mut proxy = None;
-        let reply = match &mut self.client {
-            Client::Commands(commands) => {
-                proxy = Some(commands.line.proxy);
-                let reply = commands.call(step, claim).await;
-                if reply.is_failure() {
-                    commands.move_to(commands.line.proxy + 1);
-                }
-                reply
-            }
-            Client::Library(library) => library.call(step, claim).await,
-            Client::Package(package) => package.call(step, claim).await,
-            Client::Run(run) => run.call(step, claim).await,
+        let of_program = |reply| Call { proxy: None, step, during: sent..self.journal.now(), reply };
+        let mut call = match &mut self.client {
+            Client::Commands(commands) => commands.call(step, claim).await,
+            Client::Library(library) => of_program(library.call(step, claim).await),
+            Client::Package(package) => of_program(package.call(step, claim).await),
+            Client::Run(run) => of_program(run.call(step, claim).await),
         };
-        if reply == Reply::Yes && matches!(step, Step::Take(_) | Step::Renew) {
-            claim.valid_until = sent + self.ttl * 98 / 100;
+        if step == Step::Release && claim.ttl == BRIEF_TTL && call.during.end > claim.valid_until {
+            call.step = Step::ReleaseAgain;
         }
 
-        let call = Call { proxy, step, during: sent..self.journal.now(), reply };
-        self.journal.entries().lock(&self.lock).calls.push(call.clone());
+        claim.update_validity(&call);
+        self.journal.add_call(&self.lock, claim.ttl, &call);
         call
-    }
-
-    /// `suffixes` and `mode` apply only to the kinds that have that choice.
-    fn claim(&self, suffixes: &str, mode: Mode) -> Claim {
-        let keys = match self.kind() {
-            Some(Kind::Several) => suffixes.chars().map(|suffix| format!("{}:{suffix}", self.lock)).collect(),
-            _ => vec![self.lock.clone()],
-        };
-        let mode = match self.kind() {
-            Some(Kind::Shared) => mode,
-            Some(Kind::Permits) => Mode::Permits(PERMITS),
-            _ => Mode::Exclusive,
-        };
-        Claim { keys, mode, ttl: self.ttl, grant: Grant::default(), valid_until: Duration::ZERO }
     }
 
     fn wait(&mut self) -> Duration {
         if self.renews_itself() {
             return programs::WAIT;
         }
-        let queues = self.role == Role::Waiter && self.kind().is_some_and(|kind| !kind.is_adopted());
+        let queues = matches!(self.role, Role::Waiter | Role::Expirer) && !self.kind.is_adopted();
         Duration::from_millis(if queues { self.random.pick(&[0, 700, 5_000, 5_000]) } else { 0 })
     }
 
     fn misbehaviour(&self) -> Option<Misbehaviour> {
         let (misbehaviour, proxy) = self.journal.entries().misbehaviour?;
         (proxy == self.home).then_some(misbehaviour)
-    }
-
-    fn kind(&self) -> Option<Kind> {
-        if let Client::Commands(commands) = &self.client { Some(commands.kind) } else { None }
     }
 
     fn renews_itself(&self) -> bool {
