@@ -163,7 +163,7 @@ torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVE
 	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(LOAD:%=--load %) $(ROUND:%=--round %) $(SET:%=--set %)
 
 .PHONY: bench
-bench: linux ## benchmark locks and the relay against baselines, Redlock libraries and etcd (45 min); QUICK=1 is a smoke test (3 min)
+bench: linux ## benchmark locks and the relay against baselines, Redlock libraries and etcd (50 min); QUICK=1 is a smoke test (3 min)
 	@scripts/tools redis valkey node go java etcd strace valgrind
 	$(test_environment) $(CARGO) run --locked --release --package bench -- \
 	  $(if $(QUICK),--rounds 1 --seconds 0.3 --failures 1 --print-only)

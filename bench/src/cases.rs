@@ -12,6 +12,7 @@ pub mod applications;
 pub mod cluster;
 pub mod contended;
 pub mod counts;
+pub mod crowd;
 pub mod dead;
 pub mod distinct;
 pub mod etcd;

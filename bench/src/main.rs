@@ -9,8 +9,8 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use bench::cases::{
-    Contestant, Plan, adopted, aims, applications, cluster, contended, counts, dead, distinct, etcd, fan_in, keeping,
-    memory, options, overload, peers, redisson, relay, renewals, routine, sites, trouble,
+    Contestant, Plan, adopted, aims, applications, cluster, contended, counts, crowd, dead, distinct, etcd, fan_in,
+    keeping, memory, options, overload, peers, redisson, relay, renewals, routine, sites, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -56,7 +56,7 @@ struct Arguments {
     /// The proxy's binary [default: a release build of these sources]
     #[arg(long)]
     proxy: Option<PathBuf>,
-    /// Another build of the proxy, with which `aims`, `adopted`, `contended` and `counts` compare it
+    /// Another build of the proxy, with which `aims`, `adopted`, `contended`, `counts` and `crowd` compare it
     #[arg(long)]
     former: Option<PathBuf>,
     /// A setting of the proxy, such as `links_per_primary=2`
@@ -104,6 +104,8 @@ enum Case {
     Sites,
     /// Transfers, readers, permits and standbys that wait for many locks, through twelve proxies
     Applications,
+    /// Dozens of rivals for each kind of lock at three sites, against one server
+    Crowd,
     /// Locks kept through troubles, with the proxy, etcd and redsync
     Keeping,
     /// Errors, lost and blocked locks while one server at a time fails, against etcd
@@ -197,6 +199,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Etcd => etcd::measure(parts, plan),
         Case::Sites => vec![sites::measure(parts, plan, &arguments.sites)],
         Case::Applications => vec![applications::measure(parts, plan)],
+        Case::Crowd => vec![crowd::measure(parts, plan, arguments.former.as_deref())],
         Case::Keeping => vec![keeping::measure(parts)],
         Case::Routine => vec![routine::measure(parts, arguments.failures.into())],
         Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],
