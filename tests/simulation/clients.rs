@@ -1,6 +1,8 @@
 //! Clients, which call a proxy's engine as its sessions do, and enter every reply in the ledger.
 
+mod code;
 mod commands;
+mod crowd;
 mod holder;
 mod programs;
 mod request;
@@ -13,14 +15,14 @@ use redlock_locks::coordinator::{ClientPresence, LockSession};
 use support::Random;
 use tokio::time::timeout;
 
+pub(crate) use self::code::Code;
+pub(crate) use self::crowd::{Arrivals, Crowd};
 pub(crate) use self::programs::Programs;
 use self::request::{Attempt, Held};
 use crate::hosts::FIRST_PROXY;
 use crate::oracles::{Key, Reply};
 use crate::schedule::Ms;
 use crate::world::{Proxy, World, now, sleep, with};
-
-pub(crate) const PERMITS: u16 = 2;
 
 /// A client's behaviour. By default it takes a lock once, and releases it immediately. A pair of times is a range.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -35,6 +37,8 @@ pub(crate) struct Client {
     /// `RMLOCK` of so many following locks too.
     pub(crate) more_locks: usize,
     pub(crate) kind: Kind,
+    /// A semaphore has two permits, and so many more.
+    pub(crate) more_permits: u16,
     pub(crate) owner: Option<usize>,
     /// 0 for the longest.
     pub(crate) ttl: Ms,
@@ -45,6 +49,8 @@ pub(crate) struct Client {
     pub(crate) nested: usize,
     /// When it gives up on a reply. It then retries if it has an owner, and reads an adopted lock with `GET`.
     pub(crate) patience: Option<Ms>,
+    /// Whether it then disconnects for good, even if it has an owner.
+    pub(crate) gives_up: bool,
     /// The time between a grant and the writing of its reply.
     pub(crate) reply_delay: Ms,
     pub(crate) renewal: Renewal,
@@ -63,8 +69,8 @@ pub(crate) struct Client {
     pub(crate) beat: Ms,
     /// Whether all its adopted locks have one value, such as its host's name.
     pub(crate) reuses_value: bool,
-    /// Whether it takes adopted locks with a script that reads the holder's value, as bsm/redislock does.
-    pub(crate) takes_by_script: bool,
+    pub(crate) code: Code,
+    pub(crate) is_in_crowd: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -74,7 +80,7 @@ pub(crate) enum Kind {
     Fenced,
     Shared,
     Permit,
-    /// `SET NX PX`, and scripts that compare the value.
+    /// Its [`Code`] takes, renews and releases it.
     Adopted,
 }
 
@@ -124,18 +130,23 @@ impl Client {
         self.lock..self.lock + 1 + self.more_locks
     }
 
+    pub(crate) fn permits(&self) -> u16 {
+        2 + self.more_permits
+    }
+
     /// Returns the keys that it may get.
     pub(crate) fn keys(&self) -> impl Iterator<Item = Key> {
-        let (permits, locks) = if self.kind == Kind::Permit { (0..PERMITS, 0..0) } else { (0..0, self.locks()) };
+        let (permits, locks) = if self.kind == Kind::Permit { (0..self.permits(), 0..0) } else { (0..0, self.locks()) };
         permits.map(|permit| Key { lock: self.lock, permit: Some(permit) }).chain(locks.map(Key::of))
     }
 
     pub(crate) fn start(self, world: &mut World) {
+        self.start_on(Arc::default(), world);
+    }
+
+    fn start_on(self, presence: Arc<ClientPresence>, world: &mut World) {
         let random = Random::stream(world.setup.seed, self.seed << 32 | self.lock as u64);
-        spawn(
-            world,
-            Actor { client: self, random, presence: Arc::default(), sessions: Vec::new(), avoided: None }.live(),
-        );
+        spawn(world, Actor { client: self, random, presence, sessions: Vec::new(), avoided: None }.live());
     }
 }
 
@@ -255,7 +266,7 @@ impl Actor {
                 continue;
             }
             let is_answered = matches!(reply, Reply::Granted(_) | Reply::Null | Reply::Error(_));
-            if held.is_some() || is_answered || self.client.owner.is_none() {
+            if held.is_some() || is_answered || self.client.owner.is_none() || self.client.gives_up {
                 return held;
             }
             sleep(1).await;

@@ -4,6 +4,7 @@
 mod adopted;
 mod applications;
 mod contention;
+mod crowds;
 mod keeping;
 mod members;
 mod near_misses;
@@ -16,7 +17,7 @@ mod restarts;
 mod routine;
 mod waiting;
 
-use crate::clients::{Client, Ending, Kind, Renewal};
+use crate::clients::{Client, Code, Ending, Kind, Renewal};
 use crate::hosts::{Hosts, PROXIES};
 use crate::oracles::{Key, Oracle, Request};
 use crate::report::{explain, tell};
@@ -31,12 +32,14 @@ pub(crate) const ONCE: Client = Client {
     lock: 0,
     more_locks: 0,
     kind: Kind::Plain,
+    more_permits: 0,
     owner: None,
     ttl: 0,
     wait: 0,
     waits_again: false,
     nested: 0,
     patience: None,
+    gives_up: false,
     reply_delay: 0,
     renewal: Renewal::Never,
     hold: (0, 0),
@@ -48,7 +51,8 @@ pub(crate) const ONCE: Client = Client {
     spread: 0,
     beat: 0,
     reuses_value: false,
-    takes_by_script: false,
+    code: Code::Set,
+    is_in_crowd: false,
 };
 /// Keeps it until its validity or the schedule ends.
 pub(crate) const HOLDER: Client = Client { hold: (EVER, EVER), ..ONCE };

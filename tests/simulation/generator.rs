@@ -4,6 +4,7 @@
 //! Groce et al., ISSTA 2012). With all of them at once, no lock would live long enough for a deep fault.
 
 mod bank;
+mod crowd;
 mod deployment;
 mod routine;
 mod troubles;
@@ -16,6 +17,15 @@ use crate::clients::{Client, Ending, Kind, Programs, Renewal};
 use crate::schedule::{EVER, Event, Ms, Old, Schedule, Setup};
 
 pub(crate) fn generate(seed: u64) -> Schedule {
+    let mut schedule = generate_small(seed);
+    if is_routine(seed) {
+        crowd::enlarge(&mut schedule);
+    }
+    schedule
+}
+
+/// Returns a world with few clients and proxies.
+pub(crate) fn generate_small(seed: u64) -> Schedule {
     let random = &mut Random::stream(seed, 2);
     let mut setup = deployment::setup(seed, random);
     if is_routine(seed) {

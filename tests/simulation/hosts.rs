@@ -10,11 +10,11 @@ pub(crate) type Host = usize;
 pub(crate) const MEMBERS: usize = 5;
 pub(crate) const FIRST_SENTINEL: Host = 2 * MEMBERS;
 pub(crate) const FIRST_PROXY: Host = FIRST_SENTINEL + 3;
-pub(crate) const HOSTS: usize = FIRST_PROXY + 12;
+pub(crate) const HOSTS: usize = FIRST_PROXY + 24;
 
 /// In an event, `A` is whichever server is the first member's master then, and `A.standbys()` is its other server.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Hosts(u32);
+pub(crate) struct Hosts(u64);
 
 pub(crate) const NONE: Hosts = Hosts(0);
 pub(crate) const A: Hosts = Hosts::one(0);

@@ -11,6 +11,7 @@ mod finality;
 mod keeping;
 mod ledger;
 mod pauses;
+mod progress;
 mod promptness;
 mod records;
 mod recovery;
@@ -52,6 +53,8 @@ pub(crate) enum Oracle {
     Order,
     /// A request does not wait while its lock is free for it, and no conflicting waiter has its turn.
     Promptness,
+    /// A lock that clients keep asking for is granted.
+    Progress,
     /// A `WAIT` ends on time.
     Deadline,
     /// A failed attempt or a released lock leaves no record.

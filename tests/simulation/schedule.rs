@@ -3,7 +3,7 @@
 use std::fmt::{self, Debug};
 
 use crate::canaries::Canary;
-use crate::clients::{Client, Programs};
+use crate::clients::{Client, Crowd, Programs};
 use crate::hosts::{Hosts, MEMBERS, NONE};
 use crate::server::{Disk, Eviction, Product};
 use crate::world::Settings;
@@ -70,6 +70,7 @@ pub(crate) enum Discovery {
 #[derive(Debug, Clone)]
 pub(crate) enum Event {
     Run(Client),
+    RunCrowd(Crowd),
     RunPrograms(Programs),
 
     /// Stops servers, sentinels or proxies.
@@ -147,6 +148,23 @@ pub(crate) enum Old {
     LivesOn,
 }
 
+impl Event {
+    /// Returns the duration of a single failure, if it has one.
+    pub(crate) fn outage_mut(&mut self) -> Option<&mut Ms> {
+        match self {
+            Self::Stop(.., lasts)
+            | Self::Isolate(_, lasts)
+            | Self::Freeze(_, lasts)
+            | Self::Pause(_, lasts)
+            | Self::Cut(.., lasts)
+            | Self::Slow(.., lasts)
+            | Self::FillMemory(_, lasts)
+            | Self::RefuseWrites(_, lasts) => Some(lasts),
+            _ => None,
+        }
+    }
+}
+
 impl Default for Setup {
     fn default() -> Self {
         Self {
@@ -218,6 +236,9 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Run(client) => write!(f, "Client {}", unusual(client)),
+            Self::RunCrowd(Crowd { client, size, arrivals }) => {
+                write!(f, "{size} clients, {arrivals:?} {}", unusual(client))
+            }
             event => write!(f, "{event:?}"),
         }
     }

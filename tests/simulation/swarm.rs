@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use support::from_environment;
 
-use crate::generator::{generate, is_routine};
+use crate::generator::{generate, generate_small, is_routine};
 use crate::hosts::B;
 use crate::oracles::Verdict;
 use crate::report::explain;
@@ -142,8 +142,11 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (452_370, "a refill replaces a dead proxy's record with a blocker"),
         (465_450, "every split round of a contended adopted lock waits for a slow member"),
         (485_715, "a demoted granter denies an adopted lock before it has refused a write"),
+        (9_900_337, "a proxy subscribes again while its probes have measured the outage"),
+        (9_900_565, "a waiter's attempt awaits a silent member, although another has reconnected"),
     ] {
-        assert!(verdict(seed).violations.is_empty(), "{interleaving}");
+        let violations = run(&generate_small(seed)).verdict.violations;
+        assert!(violations.is_empty(), "{interleaving}: {violations:?}");
     }
 }
 
@@ -151,7 +154,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
 #[test]
 fn routine_worlds_survive_a_member_that_refuses_writes() {
     for seed in seeds(60).filter(|seed| is_routine(*seed)) {
-        let mut schedule = generate(seed);
+        let mut schedule = generate_small(seed);
         for (_, event) in &mut schedule.events {
             if let Event::Alone(_, failure) = event {
                 **failure = Event::RefuseWrites(B, 4_000);

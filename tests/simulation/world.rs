@@ -211,7 +211,7 @@ impl World {
             conditions: Default::default(),
             masters: std::array::from_fn(|member| member),
             monitors: Monitors::new(),
-            network: Network::new(setup.round_trip, &mut random),
+            network: Network::new(&setup, &mut random),
             processes: Vec::new(),
             configured: Hosts::range(0..setup.members),
             max_ttl: setup.max_ttl,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlock_locks::adopt::holder_in;
 use redlock_locks::coordinator::{
     Binding, ClientPresence, Extended, ExtendedSeveral, Extension, LockSession, Released, ReleasedSeveral, Served,
     Within,
@@ -10,13 +11,11 @@ use redlock_locks::coordinator::{
 use redlock_locks::lock::{Token, Ttl};
 use redlock_locks::protocol::Reply;
 
-use super::Kind;
 use super::request::{Held, serve};
+use super::{Code, Kind};
 use crate::schedule::Ms;
 use crate::world::Proxy;
 
-const RENEW: &[u8] = b"return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2]) or 0";
-const DELETE: &[u8] = b"return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
 const TOO_LATE: &str = "too little validity is left";
 
 /// The definite replies to an extension.
@@ -28,6 +27,7 @@ pub(super) enum Renewed {
 pub(super) struct Command {
     pub(super) held: Held,
     pub(super) kind: Kind,
+    pub(super) code: Code,
     pub(super) proxy: Proxy,
     pub(super) client: Arc<ClientPresence>,
 }
@@ -77,7 +77,7 @@ impl Command {
     /// Returns whether the lock was held.
     pub(super) async fn release(self) -> Result<bool, String> {
         if self.kind == Kind::Adopted {
-            return Ok(self.evaluate(DELETE).await?.evaluated.replies == [Reply::Integer(1)]);
+            return Ok(self.evaluate(&self.code.release()).await?.evaluated.replies == [Reply::Integer(1)]);
         }
 
         let Held { resources, token, session, .. } = self.held;
@@ -96,7 +96,7 @@ impl Command {
     }
 
     async fn renew_adopted(&self) -> Result<Renewed, String> {
-        let Some(lock) = self.evaluate(RENEW).await?.lock else { return Ok(Renewed::Lost) };
+        let Some(lock) = self.evaluate(&self.code.renew()).await?.lock else { return Ok(Renewed::Lost) };
         if !lock.is_whole(self.proxy.coordinator.clock().now()) {
             return Err(TOO_LATE.to_owned());
         }
@@ -105,11 +105,11 @@ impl Command {
         Ok(Renewed::For(self.held.ttl))
     }
 
-    async fn evaluate(&self, script: &[u8]) -> Result<Served, String> {
+    async fn evaluate(&self, script: &str) -> Result<Served, String> {
         let Held { resources, token, ttl, .. } = &self.held;
-        let value = Token::value_in(token.as_bytes()).expect("an adopted lock's record");
+        let value = holder_in(Token::value_in(token.as_bytes()).expect("an adopted lock's record"));
         let ttl = ttl.to_string();
-        let words = [b"EVAL", script, b"1", resources[0].as_bytes(), value, ttl.as_bytes()];
+        let words = [b"EVAL", script.as_bytes(), b"1", resources[0].as_bytes(), &value, ttl.as_bytes()];
         serve(&self.proxy, &self.client, &words).await.map_err(|error| format!("{error:?}"))
     }
 }

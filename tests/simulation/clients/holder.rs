@@ -36,7 +36,8 @@ impl Actor {
     pub(super) async fn hold(&mut self, mut held: Held) {
         let Client { hold, renewal, .. } = self.client;
         let mut end = now() + self.random.between(hold.0, hold.1);
-        if with(|world| world.setup.is_routine) && self.random.percent(50) {
+        // An early use would multiply a crowd's short holds.
+        if with(|world| world.setup.is_routine) && !self.client.is_in_crowd && self.random.percent(50) {
             self.use_early(&mut held).await;
         }
         while now() < end && !is_over() {
@@ -264,6 +265,6 @@ impl Actor {
     }
 
     fn command(&self, held: &Held, proxy: Proxy, client: Arc<ClientPresence>) -> Command {
-        Command { held: held.clone(), kind: self.client.kind, proxy, client }
+        Command { held: held.clone(), kind: self.client.kind, code: self.client.code, proxy, client }
     }
 }

@@ -12,14 +12,11 @@ use redlock_locks::coordinator::{
 use redlock_locks::lock::{LockKind, Owner, Permits, Resource, Token, Ttl, Validity};
 use redlock_locks::protocol;
 
-use super::{Client, Ending, Kind, PERMITS, Renewal};
+use super::{Client, Ending, Kind, Renewal};
 use crate::canaries::{self, Canary};
 use crate::oracles::{Key, Reply};
 use crate::schedule::Ms;
 use crate::world::{Proxy, now, sleep, with};
-
-const TAKE: &[u8] = b"return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) \
-    or redis.call('get', KEYS[1]) == ARGV[1] and redis.call('set', KEYS[1], ARGV[1], 'px', ARGV[2])";
 
 #[derive(Clone)]
 pub(super) struct Attempt {
@@ -83,7 +80,7 @@ impl Attempt {
                 Kind::Plain | Kind::Adopted => LockKind::Exclusive,
                 Kind::Fenced => LockKind::Fenced,
                 Kind::Shared => LockKind::Shared,
-                Kind::Permit => LockKind::Semaphore(Permits::new(PERMITS.into()).expect("a few")),
+                Kind::Permit => LockKind::Semaphore(Permits::new(self.client.permits().into()).expect("a few")),
             },
             wait: Duration::from_millis(wait + longer),
             is_session: self.client.renewal == Renewal::Session,
@@ -135,8 +132,9 @@ impl Attempt {
     async fn set(&self) -> Result<Option<Held>, Reply> {
         let (key, ttl) = (Key::of(self.client.lock).resource(), self.ttl.to_string());
         let value = self.value();
-        let words: [&[u8]; 6] = if self.client.takes_by_script {
-            [b"EVAL", TAKE, b"1", key.as_bytes(), value.as_bytes(), ttl.as_bytes()]
+        let script = self.client.code.take();
+        let words: [&[u8]; 6] = if let Some(script) = &script {
+            [b"EVAL", script.as_bytes(), b"1", key.as_bytes(), value.as_bytes(), ttl.as_bytes()]
         } else {
             [b"SET", key.as_bytes(), value.as_bytes(), b"NX", b"PX", ttl.as_bytes()]
         };

@@ -1,7 +1,7 @@
 //! Single failures at their worst moments. The oracles of the routine worlds accept no error and no late reply.
 
 use super::{HOLDER, ONCE, expect, rival, without};
-use crate::clients::{Client, Kind, Renewal};
+use crate::clients::{Client, Code, Kind, Renewal};
 use crate::hosts::{A, ABC, B, C, P0, P1, P2, PROXIES};
 use crate::oracles::Oracle;
 use crate::schedule::Event::{
@@ -208,7 +208,7 @@ fn rivals_that_read_the_value_do_not_duel_with_the_holder() {
         proxy,
         seed: proxy as u64,
         kind: Kind::Adopted,
-        takes_by_script: true,
+        code: Code::Script,
         ttl: 10_000,
         hold: (50, 500),
         pause: (50, 150),

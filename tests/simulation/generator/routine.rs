@@ -4,13 +4,13 @@ use support::Random;
 
 use super::troubles::Troubles;
 use super::{habits, weighted};
-use crate::clients::{Client, Ending, Kind};
+use crate::clients::{Client, Code, Ending, Kind};
 use crate::hosts::NONE;
 use crate::schedule::{Event, Ms, Schedule, Setup};
 use crate::server::Eviction;
 use crate::world::Settings;
 
-const SHORTEST_TTL: Ms = 10_000;
+pub(super) const SHORTEST_TTL: Ms = 10_000;
 /// A failure does most harm just after a race, and during the winner's repair.
 const TRIGGERS: [Option<&str>; 5] = [None, None, Some("SET"), Some("repair_read"), Some("repair")];
 
@@ -78,7 +78,7 @@ fn clients(setup: &Setup, random: &mut Random) -> Vec<(Ms, Event)> {
                 ..habits(client, setup.max_ttl, pace, &proxies, random)
             };
             // With a reused value, that script would renew the client's abandoned lock.
-            let client = Client { takes_by_script: !client.reuses_value, ..client };
+            let client = Client { code: if client.reuses_value { Code::Set } else { Code::Script }, ..client };
             events.push((0, Event::Run(client)));
         }
     }

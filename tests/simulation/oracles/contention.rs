@@ -7,7 +7,7 @@ use super::promptness::SIGN;
 use super::records::Record;
 use super::truth::PATIENCE;
 use super::{Excuse, Key, Lock, Oracle, Reply, Request, Standing};
-use crate::clients::{Kind, PERMITS};
+use crate::clients::{Client, Kind};
 use crate::hosts::{Hosts, MEMBERS, NONE};
 use crate::schedule::Ms;
 use crate::world::World;
@@ -106,16 +106,13 @@ impl World {
     /// Returns when the first of the retries that lead to a request arrived. `counts` selects the failures.
     fn place(&self, id: usize, counts: impl Fn(&Request) -> bool) -> Ms {
         let mut request = &self.ledger.requests[id];
-        let owner = request.client.owner.filter(|_| request.client.wait > 0);
-        for (_, earlier) in
-            self.ledger.requests_for(request.client.lock).rev().filter(|it| it.0 < id && owner.is_some())
-        {
-            if earlier.client.owner == owner {
-                if !counts(earlier) || earlier.answered.saturating_add(PLACE_KEPT) < request.asked {
-                    break;
-                }
-                request = earlier;
+        let Client { lock, wait, .. } = request.client;
+        while let Some(earlier) = request.previous[lock - request.client.lock].filter(|_| wait > 0) {
+            let earlier = &self.ledger.requests[earlier];
+            if !counts(earlier) || earlier.answered.saturating_add(PLACE_KEPT) < request.asked {
+                break;
             }
+            request = earlier;
         }
         request.asked
     }
@@ -235,7 +232,7 @@ impl World {
             }
             let blocks = |is_taken: &dyn Fn(Key) -> bool| {
                 null.client.keys().filter(|key| is_taken(*key)).count()
-                    >= if null.client.kind == Kind::Permit { PERMITS.into() } else { 1 }
+                    >= if null.client.kind == Kind::Permit { null.client.permits().into() } else { 1 }
             };
             if blocks(&|key| self.was_held(null, key)) || self.met_waiter(id, |waiter| waiter.tolerance(null)) {
                 self.verdict.count("true nulls");

@@ -55,9 +55,11 @@ impl World {
         self.ledger.locks.entry(key).or_default().rivals_sent = self.now;
         let kind =
             Some(self.ledger.request_of(id).client.kind).filter(|kind| matches!(kind, Kind::Permit | Kind::Adopted));
+        let more_permits = self.ledger.request_of(id).client.more_permits;
         let patience = (kind == Some(Kind::Adopted)).then_some(RIVAL_INTERVAL / 2);
         for proxy in self.serving(self.set_of(id)).map(|process| process.host).collect::<Vec<_>>() {
-            Client { kind: kind.unwrap_or_default(), patience, ..Client::probe(key.lock, proxy) }.start(self);
+            Client { kind: kind.unwrap_or_default(), patience, more_permits, ..Client::probe(key.lock, proxy) }
+                .start(self);
         }
     }
 
@@ -74,14 +76,10 @@ impl World {
         if grant.is_reported || !grant.is_relied_on(self.now) {
             return None;
         }
-        let closed: Hosts = lock
-            .records
-            .iter()
-            .filter(|it| at < it.until && self.protects(id, &it.value))
-            .map(|it| it.server)
-            .collect();
+        let is_closed =
+            |server| lock.records.iter().any(|it| it.server == server && at < it.until && self.protects(id, &it.value));
         let set = &self.truth.sets[lock.set];
-        let open = (SERVERS & self.up & !closed).filter(|it| self.servers[it].master.is_none());
+        let open = (SERVERS & self.up).filter(|it| self.servers[it].master.is_none() && !is_closed(it));
         let members = |servers: Hosts| servers.iter().map(|server| server % MEMBERS).collect::<Hosts>();
         if self.any_proxy(lock.set, |it| it.quarantine == Quarantine::Off) {
             return ((members(open) & set.listed).count() >= set.majority()).then_some(open);

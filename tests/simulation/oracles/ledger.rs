@@ -66,6 +66,8 @@ pub(crate) struct Request {
     pub(crate) reply: Reply,
     /// Whether its client has disconnected. A frozen proxy ends the request only later.
     pub(crate) has_left: bool,
+    /// Its owner's previous request for each of its locks.
+    pub(super) previous: Vec<Option<usize>>,
     /// The guarantees' *R*, while it ran.
     pub(super) round_trip: Ms,
     /// The members that could not vote at some time while it ran.
@@ -183,6 +185,11 @@ impl Ledger {
         self.locks[&Key::of(lock)].requests.iter().map(|id| (*id, &self.requests[*id]))
     }
 
+    fn last_request_of(&self, owner: usize, lock: usize) -> Option<usize> {
+        let requests = &self.locks.get(&Key::of(lock))?.requests;
+        requests.iter().copied().rfind(|it| self.requests[*it].client.owner == Some(owner))
+    }
+
     pub(crate) fn grant_of(&self, record: &[u8]) -> Option<usize> {
         self.by_id.get(Token::grant_in(record)).copied()
     }
@@ -202,6 +209,7 @@ impl World {
         let Client { kind, wait, owner, .. } = client;
         let proxy = Hosts::one(self.processes[process].host);
         let set = self.processes[process].settings.set;
+        let previous = client.locks().map(|lock| self.ledger.last_request_of(owner?, lock)).collect();
         for lock in client.locks() {
             let owner = || owner.map(|owner| format!(", owner {owner}")).unwrap_or_default();
             note(Some(lock), || format!("request {id} at {proxy:?}: {kind:?}, ttl {ttl}, wait {wait}{}", owner()));
@@ -211,6 +219,7 @@ impl World {
             client,
             process,
             ttl,
+            previous,
             asked: self.now,
             answered: Ms::MAX,
             ..Request::default()

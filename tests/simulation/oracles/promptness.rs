@@ -1,10 +1,12 @@
 //! "A request is delayed only by holders and earlier waiters with which it conflicts."
 
+use std::collections::BTreeMap;
+
 use super::contention::LASTING;
 use super::records::Record;
 use super::{Key, Lock, Oracle, Request};
 use crate::clients::Kind;
-use crate::schedule::Ms;
+use crate::schedule::{EVER, Ms};
 use crate::world::{Process, World};
 
 /// A free lock is found by the next poll, and a dead proxy is passed over about as soon. Either may follow a linger.
@@ -25,7 +27,9 @@ impl World {
             return;
         }
 
-        let blocked_at = if can_grant { self.held_until(request).max(self.reserved_until(id)) } else { self.now };
+        let held_until = if can_grant { self.held_until(request) } else { self.now };
+        let was_held = self.now <= held_until.saturating_add(allowed / 2);
+        let blocked_at = if was_held { held_until } else { held_until.max(self.reserved_until(id)) };
         let lock = request.client.lock;
         self.ledger.requests[id].blocked_at = blocked_at.min(self.now);
         if self.now > blocked_at.saturating_add(allowed) {
@@ -62,6 +66,7 @@ impl World {
     /// Returns until when an earlier waiter may have reserved one of the request's keys.
     fn reserved_until(&self, id: usize) -> Ms {
         let request = &self.ledger.requests[id];
+        let mut turn_ends = BTreeMap::new();
         let end = |(other, waiter): (usize, &Request)| {
             let may_leave_sign =
                 waiter.is_troubled || self.processes[waiter.process].has_failed(waiter.asked, self.now);
@@ -71,7 +76,7 @@ impl World {
             let common = waiter.client.keys().filter(|key| request.client.locks().contains(&key.lock));
             let awaited_until =
                 common.flat_map(|key| self.record_ends(waiter, key)).max().unwrap_or(0).min(waiter.answered);
-            self.turn_end(other).max(awaited_until).saturating_add(if has_sign { SIGN } else { 0 })
+            self.turn_end(other, &mut turn_ends).max(awaited_until).saturating_add(if has_sign { SIGN } else { 0 })
         };
         let is_earlier = |(other, waiter): &(usize, &Request)| {
             self.best_place(*other) <= request.asked + waiter.tolerance(request)
@@ -82,7 +87,10 @@ impl World {
     }
 
     /// Returns until when a waiter may have had its turn. With one key, that is while it waits.
-    fn turn_end(&self, id: usize) -> Ms {
+    fn turn_end(&self, id: usize, known: &mut BTreeMap<usize, Ms>) -> Ms {
+        if let Some(end) = known.get(&id) {
+            return *end;
+        }
         let waiter = &self.ledger.requests[id];
         if waiter.client.more_locks == 0 || waiter.answered < self.now {
             return waiter.answered;
@@ -96,12 +104,13 @@ impl World {
             if rival.answered <= self.now {
                 return Some(rival.answered);
             }
-            (rival.client.more_locks > 0 && (self.best_place(other), other) < (place, id)).then(|| self.turn_end(other))
+            (rival.client.more_locks > 0 && (self.best_place(other), other) < (place, id))
+                .then(|| self.turn_end(other, known))
         });
         let began = from_holders.chain(from_waiters).fold(place.max(waiter.troubled_at), Ms::max);
 
         // Turns double, so each is at most as long as all before it and the first.
-        began + (began - place) + FIRST_TURN + 4 * waiter.round_trip
+        *known.entry(id).or_insert(EVER.min(began + (began - place) + FIRST_TURN + 4 * waiter.round_trip))
     }
 
     fn rival_waiters(&self, id: usize) -> impl Iterator<Item = (usize, &Request)> {

@@ -31,6 +31,7 @@ pub(crate) async fn conclude() {
         with(|world| world.judge(Oracle::Recovery, None, None, "a client still waits for a reply"));
     }
     with(World::check_nulls);
+    with(World::check_progress);
     with(World::check_programs);
 }
 

@@ -129,7 +129,7 @@ impl World {
     }
 
     /// Whether a key that this lock's clients need has had an orphan's record at some time since `since`.
-    fn has_orphan(&self, lock: usize, since: Ms) -> bool {
+    pub(super) fn has_orphan(&self, lock: usize, since: Ms) -> bool {
         let end = self.ledger.requests_for(lock).map(|(_, it)| it.client.locks().end).max().unwrap_or(lock + 1);
         self.ledger.locks.range(Key::of(lock)..Key::of(end)).any(|(_, lock)| {
             let mut records = lock.all_records().filter(|it| it.from <= self.now && since <= it.until);

@@ -13,13 +13,14 @@ use crate::server::resp::Command;
 
 impl World {
     pub(crate) fn apply(&mut self, event: Event) {
-        if !matches!(event, Event::Run(_) | Event::Before(..) | Event::Alone(..)) {
+        if !matches!(event, Event::Run(_) | Event::RunCrowd(_) | Event::Before(..) | Event::Alone(..)) {
             note(None, || format!("* {event}"));
             self.truth.disturbed_at = self.now;
         }
         let now = self.now;
         match event {
             Event::Run(client) => return client.start(self),
+            Event::RunCrowd(crowd) => return crowd.start(self),
             Event::RunPrograms(programs) => programs.start(self),
             Event::Stop(hosts, how, down) => self.running(hosts).iter().for_each(|host| self.stop(host, how, down)),
             Event::Start(hosts) => self.locate(hosts).iter().for_each(|host| self.start(host)),
@@ -197,6 +198,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         note(None, || "* all heals".to_owned());
         self.healed_at = self.now;
+        self.verdict.counts.insert("notices", self.processes.iter().map(|it| it.counters.notices_sent.value()).sum());
         self.traps.clear();
         self.agenda.retain(|_, due| !matches!(due, Due::Start(_) | Due::Event(_)));
         self.heal_network();

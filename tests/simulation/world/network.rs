@@ -17,7 +17,7 @@ use tokio::io::Interest;
 use super::{Due, World, sleep, try_with, with};
 use crate::canaries::Canary;
 use crate::hosts::{FIRST_PROXY, HOSTS, Host, Hosts, MEMBER_NAMES, twin};
-use crate::schedule::Ms;
+use crate::schedule::{Ms, Setup};
 
 /// The port of the first process.
 pub(super) const FIRST_PORT: u16 = 7_000;
@@ -89,8 +89,14 @@ pub(super) fn floating_ip(member: usize) -> Ipv4Addr {
 }
 
 impl Network {
-    pub(super) fn new((shortest, longest): (Ms, Ms), random: &mut Random) -> Self {
-        let path = |_| Path { round_trip: random.between(shortest, longest), ..Path::default() };
+    pub(super) fn new(setup: &Setup, random: &mut Random) -> Self {
+        // Up to twelve proxies, a seed's round trips do not depend on their number.
+        let hosts = FIRST_PROXY + setup.proxies.len().max(12);
+        let (shortest, longest) = setup.round_trip;
+        let path = |index: usize| {
+            let exists = index / HOSTS < hosts && index % HOSTS < hosts;
+            Path { round_trip: if exists { random.between(shortest, longest) } else { 0 }, ..Path::default() }
+        };
         Self {
             paths: (0..HOSTS * HOSTS).map(path).collect(),
             connections: Vec::new(),

@@ -29,17 +29,11 @@ pub(super) async fn play(trigger: Option<&'static str>, event: &Event) {
     fail(event.clone()).await;
 }
 
-async fn fail(event: Event) {
-    let (hosts, lasts) = match event {
-        Event::Stop(hosts, _, lasts)
-        | Event::Isolate(hosts, lasts)
-        | Event::Freeze(hosts, lasts)
-        | Event::Pause(hosts, lasts) => (hosts, lasts),
-        Event::Cut(.., lasts)
-        | Event::Slow(.., lasts)
-        | Event::FillMemory(_, lasts)
-        | Event::RefuseWrites(_, lasts) => (NONE, lasts),
-        _ => (NONE, 0),
+async fn fail(mut event: Event) {
+    let lasts = event.outage_mut().map_or(0, |lasts| *lasts);
+    let hosts = match event {
+        Event::Stop(hosts, ..) | Event::Isolate(hosts, _) | Event::Freeze(hosts, _) | Event::Pause(hosts, _) => hosts,
+        _ => NONE,
     };
 
     with(|world| {

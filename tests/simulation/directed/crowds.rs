@@ -1,0 +1,126 @@
+//! Crowds without any failure. The oracles accept no error, no late reply and no idle lock; these also count the grants.
+
+use std::ops::Range;
+
+use super::{HOLDER, ONCE, play};
+use crate::clients::{Arrivals, Client, Code, Crowd, Kind};
+use crate::hosts::{A, B, C, P0, P1, P2};
+use crate::oracles::Request;
+use crate::schedule::Event::{Run, RunCrowd, Slow};
+use crate::schedule::{EVER, Event, Ms, Schedule};
+use crate::world::World;
+
+/// The proxies are no longer young.
+const START: Ms = 1_500;
+const END: Ms = START + 10_000;
+/// A request of the packages, with `wait=1`.
+const REQUEST: Client = Client { owner: Some(0), wait: 1_000, hold: (10, 10), ..ONCE };
+const POLLER: Client = Client { ttl: 30_000, hold: (10, 30), pause: (100, 100), repeats: 1_000, ..ONCE };
+
+/// Three sites, each with a member and a proxy.
+fn sites(round_trip: Ms, events: impl IntoIterator<Item = (Ms, Event)>) -> Schedule {
+    let distances =
+        [(P0, B | C), (P1, A | C), (P2, A | B)].map(|(proxy, far)| (0, Slow(proxy, far, round_trip - 2, EVER)));
+    Schedule::new(END, distances).and(events).with_proxies(3).with(|it| it.is_routine = true)
+}
+
+fn stream(client: Client, during: Range<Ms>, interval: Ms) -> (Ms, Event) {
+    let size = ((during.end - during.start) / interval).try_into().expect("a small number");
+    (during.start, RunCrowd(Crowd { client, size, arrivals: Arrivals::Every(interval, interval) }))
+}
+
+fn workers(client: Client, size: usize) -> (Ms, Event) {
+    (START, RunCrowd(Crowd { client, size, arrivals: Arrivals::Every(0, 20) }))
+}
+
+/// Holds the whole lock for the first two seconds.
+fn slow_holders(client: Client) -> (Ms, Event) {
+    let size = if client.kind == Kind::Permit { client.permits().into() } else { 1 };
+    let client = Client { owner: None, hold: (START + 2_000, START + 2_000), ..client };
+    (0, RunCrowd(Crowd { client, size, arrivals: Arrivals::Every(0, 0) }))
+}
+
+fn asked_since(world: &World, at: Ms) -> impl Iterator<Item = &Request> {
+    world.requests().filter(move |it| it.asked >= world.began + at)
+}
+
+#[test]
+fn all_are_granted_again_after_a_long_hold_or_an_overload() {
+    for client in [REQUEST, Client { kind: Kind::Permit, ..REQUEST }, Client { more_locks: 1, ..REQUEST }] {
+        let overload = stream(Client { owner: Some(1_000), ..client }, START..START + 2_000, 10);
+        for (round_trip, cause) in
+            [2, 20].into_iter().flat_map(|it| [(it, slow_holders(client)), (it, overload.clone())])
+        {
+            let world = play(&sites(round_trip, [cause, stream(client, START..END, 100)]));
+            let refused = asked_since(&world, START + 2_500).filter(|it| !it.is_granted()).count();
+            assert_eq!(refused, 0, "{round_trip} ms, {client:?}");
+        }
+    }
+}
+
+/// Each waiter is first for less time than a notice takes.
+#[test]
+fn a_lock_stays_busy_while_most_of_its_waiters_time_out() {
+    for (proxies, owner, wait) in [(1, Some(0), 20), (3, None, 1_000), (3, Some(0), 1_000), (12, Some(0), 1_000)] {
+        let schedule = Schedule::new(END, [stream(Client { owner, wait, ..REQUEST }, START..END, 15)]);
+        let world = play(&schedule.with_proxies(proxies).with(|it| (it.is_routine, it.round_trip) = (true, (60, 60))));
+        assert!(world.held() >= 40, "{} grants at {proxies} proxies", world.held());
+    }
+}
+
+#[test]
+fn writers_that_give_up_do_not_starve_readers() {
+    let reader = Client { kind: Kind::Shared, owner: Some(1_000), ..REQUEST };
+    for (round_trip, proxy) in [(2, 0), (2, 1), (60, 0), (60, 1)] {
+        let events = [
+            (0, Run(Client { kind: Kind::Shared, ..HOLDER })),
+            stream(REQUEST, START..END, 100),
+            stream(Client { proxy, ..reader }, START + 30..END, 100),
+        ];
+        let world = play(&sites(round_trip, events));
+        let refused = world.requests().filter(|it| it.client.kind == Kind::Shared && !it.is_granted()).count();
+        // A writer whose last attempt is in flight is still a reason for null.
+        assert!(refused <= 5, "{refused} of 99 at {round_trip} ms, proxy {proxy}");
+    }
+}
+
+#[test]
+fn scripts_that_poll_get_as_many_grants_as_set_nx() {
+    for round_trip in [20, 60] {
+        let grants =
+            |code| play(&sites(round_trip, [workers(Client { kind: Kind::Adopted, code, ..POLLER }, 30)])).held();
+        let [set, scripts @ ..] = [Code::Set, Code::Script, Code::Hash, Code::Redisson].map(grants);
+        assert!(scripts.iter().all(|it| it * 5 >= set * 4), "{round_trip} ms: {scripts:?} against {set}");
+    }
+}
+
+#[test]
+fn a_try_lock_on_a_busy_semaphore_is_answered_promptly() {
+    let client = Client { kind: Kind::Permit, more_permits: 38, hold: (500, 1_500), pause: (200, 200), ..POLLER };
+    let world = play(&sites(60, [workers(client, 80)]));
+    let slowest = world.requests().map(|it| it.answered - it.asked).max();
+    assert!(world.held() > 250 && slowest < Some(2_000), "{} grants, {slowest:?} ms", world.held());
+}
+
+#[test]
+fn workers_that_have_a_permit_each_get_no_null() {
+    for round_trip in [2, 60] {
+        let client = Client { kind: Kind::Permit, more_permits: 22, hold: (100, 1_500), pause: (0, 50), ..POLLER };
+        let world = play(&sites(round_trip, [workers(client, 24)]));
+        assert_eq!(world.held(), world.requests().count(), "{round_trip} ms");
+    }
+}
+
+#[test]
+fn the_notices_of_a_handover_do_not_grow_with_the_proxies() {
+    for client in [ONCE, Client { kind: Kind::Permit, ..ONCE }, Client { owner: Some(0), ..ONCE }] {
+        let notices_per_grant = |proxies| {
+            let client = Client { wait: 60_000, hold: (1_500, 2_000), ..client };
+            let schedule = Schedule::new(50_000, [stream(client, START..START + 1_200, 50)]).with_proxies(proxies);
+            let world = play(&schedule.with(|it| it.round_trip = (2, 20)));
+            world.counted("notices") / 3 / 24
+        };
+        let [few, many] = [3, 24].map(notices_per_grant);
+        assert!(few > 0 && many <= few + 2, "{few} with 3 proxies, and {many} with 24: {client:?}");
+    }
+}

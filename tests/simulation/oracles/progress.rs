@@ -1,0 +1,120 @@
+//! "A lock that clients keep asking for does not stay free for 3 s, whoever is first in its queue."
+//!
+//! This counts grants, and knows nothing of queues. Locks that `RMLOCK`s join count as one, since a waiter for several
+//! keys may keep one free while another is held.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Excuse, Oracle, Reply, Request};
+use crate::clients::Kind;
+use crate::schedule::Ms;
+use crate::world::World;
+
+const LONGEST_VACANCY: Ms = 3_000;
+/// Clients keep asking if a request follows the previous refusal within this time.
+const LONGEST_PAUSE: Ms = 1_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    Asked,
+    Answered,
+    Granted,
+    Freed,
+    StoppedAsking,
+}
+
+impl World {
+    /// Runs at the end, when it is known for how long each grant was held.
+    pub(super) fn check_progress(&mut self) {
+        if !self.setup.is_routine {
+            return;
+        }
+
+        let now = self.now;
+        for ((lock, capacity), changes) in self.changes_by_lock() {
+            for (from, until) in vacancies(changes, capacity) {
+                self.now = until;
+                let excuse = self.has_orphan(lock, from).then_some(Excuse::Orphan);
+                let what = format!("no client has got the free lock for {} ms", until - from);
+                self.judge(Oracle::Progress, Some(lock), excuse, what);
+            }
+        }
+        self.now = now;
+    }
+
+    /// The key is a lock's number, and how many holders leave nothing of it free.
+    fn changes_by_lock(&self) -> BTreeMap<(usize, u16), Vec<(Ms, Change)>> {
+        let requests = || self.ledger.requests.iter().filter(|it| it.reply != Reply::Pending);
+        let joined: BTreeSet<usize> = requests().flat_map(|it| it.client.locks().skip(1)).collect();
+        let mut by_lock = BTreeMap::<_, Vec<_>>::new();
+
+        for request @ Request { client, asked, answered, .. } in requests() {
+            let key = match client.kind {
+                Kind::Permit => (client.lock, client.permits()),
+                _ => ((0..=client.lock).rfind(|lock| !joined.contains(lock)).unwrap_or(0), 1),
+            };
+            let changes = by_lock.entry(key).or_default();
+
+            if let Reply::Granted(grant) = request.reply {
+                changes.extend([(*answered, Change::Granted), (self.freed_at(grant).max(*answered), Change::Freed)]);
+            }
+            if !self.processes[request.process].has_failed(*asked, *answered) {
+                let stopped = if request.is_granted() { *answered } else { answered + LONGEST_PAUSE };
+                changes.extend([
+                    (*asked, Change::Asked),
+                    (*answered, Change::Answered),
+                    (stopped, Change::StoppedAsking),
+                ]);
+            }
+        }
+        by_lock
+    }
+
+    /// A holder that does not release its lock keeps it until its last record expires.
+    fn freed_at(&self, id: usize) -> Ms {
+        let grant = &self.ledger.grants[id];
+        grant.ended.unwrap_or_else(|| {
+            let records = grant.keys.iter().flat_map(|key| self.ledger.locks[key].all_records());
+            records.filter(|it| grant.owns(&it.value)).map(|it| it.until).fold(grant.until, Ms::max)
+        })
+    }
+}
+
+/// Returns the periods in which a lock was asked for, had room, and was not granted for too long.
+fn vacancies(mut changes: Vec<(Ms, Change)>, capacity: u16) -> Vec<(Ms, Ms)> {
+    let mut found = Vec::new();
+    let mut asking = 0;
+    let mut holders = 0;
+    let mut since = 0;
+
+    changes.sort_unstable();
+    for (at, change) in changes {
+        if asking == 0 || holders >= capacity || change == Change::Granted {
+            since = at;
+        }
+        match change {
+            Change::Asked => asking += 1,
+            Change::StoppedAsking => asking -= 1,
+            Change::Granted => holders += 1,
+            Change::Freed => holders -= 1,
+            Change::Answered if at - since >= LONGEST_VACANCY => found.push((std::mem::replace(&mut since, at), at)),
+            Change::Answered => {}
+        }
+    }
+    found
+}
+
+#[test]
+fn only_a_grant_a_full_lock_or_a_pause_ends_a_vacancy() {
+    let refused = |at| [(at, Change::Asked), (at + 10, Change::Answered), (at + LONGEST_PAUSE, Change::StoppedAsking)];
+    let found = |interval, (from, until), capacity| {
+        let refusals = (0..5_000).step_by(interval).flat_map(refused);
+        vacancies(refusals.chain([(from, Change::Granted), (until, Change::Freed)]).collect(), capacity)
+    };
+
+    assert_eq!(found(100, (0, 1_000), 1), [(1_000, 4_010)]);
+    assert_eq!(found(100, (0, 2_000), 2), [(0, 3_010)]);
+    assert_eq!(found(100, (0, 2_000), 1), []);
+    assert_eq!(found(100, (2_500, 2_500), 2), []);
+    assert_eq!(found(1_200, (0, 1_000), 1), []);
+}
