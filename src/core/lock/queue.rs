@@ -4,8 +4,10 @@
 //! [conflicts](Access::conflicts_with) with it (`line`), and the lock may have become free since the last refusal
 //! (`vacancy`). So a thousand waiters cost as much as one, and those that can hold the lock together attempt together.
 //!
-//! This file has a waiter's life. A waiter for several keys takes `turns`. The waiters of other proxies are known from
-//! their notices (`exchange`). The queues only permit attempts, which the primaries decide: nothing here affects exclusion.
+//! This file has a waiter's life. A waiter for several keys takes `turns`, and `timeouts` has the end of a wait. The
+//! waiters of other proxies are known from their notices (`exchange`).
+//!
+//! The queues only permit attempts, which the primaries decide: nothing here affects exclusion.
 
 mod access;
 mod exchange;
@@ -16,6 +18,7 @@ mod outsiders;
 mod remote;
 mod roster;
 mod served;
+mod timeouts;
 mod turns;
 mod vacancy;
 mod view;
@@ -42,8 +45,6 @@ pub use self::view::Summary;
 use super::{Arrival, Moment, Resource};
 use crate::limits::QUEUE_POSITION_TTL;
 
-/// For how long a waiter with an owner stays in line after its timeout, since the packages repeat their `WAIT`.
-const LINGER: Duration = Duration::from_millis(250);
 /// How many of a lock's first waiters one event can wake.
 const WOKEN_TOGETHER: usize = 256;
 
@@ -149,7 +150,9 @@ enum State {
     Awake,
     /// It attempts or reads, since this [event](Context::events).
     InFlight(u64),
-    /// Its wait has timed out, and it leaves at this time unless that is repeated.
+    /// Its wait has timed out, and it finds out whether the lock is free for it.
+    Overdue,
+    /// It has been answered, and it leaves at this time unless its wait is repeated.
     Lingering(Moment),
 }
 
@@ -242,6 +245,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             let line = self.lines.entry(name.clone()).or_default();
             line.users += usize::from(is_new);
             line.present += 1;
+            line.lingering.remove(&rank.id);
             self.awaited += usize::from(line.present == 1);
         }
         self.present += 1;
@@ -309,15 +313,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         self.present -= 1;
 
         match exit {
-            Exit::TimedOut if waiter.rank.listed.owner.is_some() => {
-                let until = self.context.now.after(LINGER);
-                waiter.state = State::Lingering(until);
-                self.timers.insert((until, Timer::Waiter(id)));
-
-                let names = Arc::clone(&waiter.names);
-                self.reserve(id);
-                self.sync_all(&names);
-            }
+            Exit::TimedOut if waiter.rank.listed.owner.is_some() => self.linger(id),
             Exit::TimedOut | Exit::Cancelled => self.remove(id, QUEUE_POSITION_TTL),
             Exit::Granted { .. } | Exit::TookOver => self.remove(id, Duration::ZERO),
         }
@@ -472,7 +468,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     /// Gives a waiter its place in the lines that it reserves, and in no other.
     fn reserve(&mut self, id: WaiterId) {
         let Some(waiter) = self.waiters.get(&id) else { return };
-        let listed = Listed { is_lingering: matches!(waiter.state, State::Lingering(_)), ..waiter.rank.listed };
+        let listed =
+            Listed { is_lingering: matches!(waiter.state, State::Overdue | State::Lingering(_)), ..waiter.rank.listed };
         let reserved = waiter.turns.reserved(waiter.names.len());
 
         for (key, name) in waiter.names.iter().enumerate() {
@@ -491,6 +488,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         for name in waiter.names.iter() {
             if let Some(line) = self.lines.get_mut(name) {
                 line.users -= 1;
+                line.lingering.remove(&id);
                 line.remove(waiter.rank);
             }
         }
@@ -545,10 +543,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     fn handle_waiter_timer(&mut self, id: WaiterId) {
         let Some(waiter) = self.waiters.get_mut(&id) else { return };
         match waiter.state {
-            State::Lingering(until) if until <= self.context.now => {
-                self.remove(id, QUEUE_POSITION_TTL.saturating_sub(LINGER));
-            }
-            State::InFlight(_) => {}
+            State::Lingering(until) if until <= self.context.now => self.end_lingering(id),
+            State::InFlight(_) | State::Overdue => {}
             State::Lingering(_) | State::Asleep | State::Awake => {
                 waiter.wake(&mut self.woken);
                 self.step_back(id);
@@ -585,6 +581,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             return;
         }
 
+        if !line.lingering.is_empty() {
+            self.cut_lingering_short(name);
+        }
         for id in self.ready_waiters(name) {
             if let Some(waiter) = self.waiters.get_mut(&id) {
                 waiter.wake(&mut self.woken);

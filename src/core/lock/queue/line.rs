@@ -1,7 +1,7 @@
 //! The order of the waiters for one lock, at this proxy and at the others.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -12,7 +12,7 @@ use super::remote::Remote;
 use super::roster::{OwnQueue, Roster};
 use super::vacancy::{Finding, HeldBy, SeenHolder, Vacancy};
 use super::{Rank, WaiterId};
-use crate::limits::WAITERS_LISTED;
+use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, WAITERS_LISTED};
 use crate::lock::{Arrival, Moment};
 
 /// The allowance, beyond the round trips, for the answer to a notice, and before a slow first attempt is announced.
@@ -51,6 +51,9 @@ pub(super) struct Line<E> {
     /// Its waiters that need the lock, and those of them that are not lingering.
     pub(super) users: usize,
     pub(super) present: usize,
+    /// The waiters that linger while the line is [idle](Self::is_idle), and the [event](Context::events) before the last began to.
+    pub(super) lingering: BTreeSet<WaiterId>,
+    pub(super) idle_since: u64,
     pub(super) vacancy: Vacancy<E>,
     /// Whether a waiter has turned out to need its place for longer than one attempt.
     pub(super) is_settled: bool,
@@ -74,6 +77,8 @@ impl<E> Default for Line<E> {
             places: BTreeMap::new(),
             users: 0,
             present: 0,
+            lingering: BTreeSet::new(),
+            idle_since: 0,
             vacancy: Vacancy::default(),
             is_settled: false,
             announce_at: Moment::END,
@@ -111,6 +116,25 @@ impl<E: Clone> Line<E> {
             0 => Obstacle::None,
             ahead => Obstacle::Unconfirmed(ahead),
         }
+    }
+
+    /// Whether the lock may be free, and only waiters that are gone or at other proxies are ahead of this one.
+    pub(super) fn may_be_next(&self, rank: Rank, is_gone: impl Fn(WaiterId) -> bool, context: &Context) -> bool {
+        let access = rank.listed.access;
+        let mut earlier = self.places.range(..rank.place());
+        let is_first_here = earlier.all(|((_, id), it)| !it.access.conflicts_with(access) || is_gone(*id));
+        let is_held = self.vacancy.prospect(access, 0, 0, context.now) == Prospect::Held;
+
+        // The first waiter has had the time to take a free lock.
+        let is_settled_elsewhere =
+            !self.is_polling(context.now) && self.roster().is_some_and(|it| it.is_quiet(context.now));
+        is_first_here && !is_held && !is_settled_elsewhere
+    }
+
+    /// Whether the lock has not changed hands, and its first waiter has nothing to do.
+    pub(super) fn is_idle(&self, name: &Name, context: &Context) -> bool {
+        let has_work = |head| matches!(self.prospect(name, head, context), Prospect::Free(_) | Prospect::Due(_));
+        self.vacancy.changed_at <= self.idle_since && !self.head().is_some_and(has_work)
     }
 
     /// Returns the first waiters, up to one that conflicts with all behind it.
@@ -203,8 +227,9 @@ impl<E: Clone> Line<E> {
     pub(super) fn pause_if_due(&mut self, name: &Name, context: &Context) -> bool {
         let may_be_unaware = context.is_young() && !self.is_settled && self.roster().is_none_or(Roster::is_partial);
         let pause = if may_be_unaware && self.paused_until < self.announce_at {
-            // The first proxy in the line, if there is one, answers with all that it knows.
-            Some(2 * context.round_trip + NOTICE_MARGIN)
+            // The first proxy in the line, if there is one, answers with all that it knows. After an outage the round
+            // trip can be far too long, but that proxy is heard within an interval anyway.
+            Some((2 * context.round_trip + NOTICE_MARGIN).min(QUEUE_ANNOUNCE_INTERVAL))
         } else {
             self.remote.as_mut().and_then(|remote| remote.end_streak_if_due(name, context))
         };

@@ -129,6 +129,11 @@ impl Roster {
         self.sent.as_ref().map_or(Duration::ZERO, |(_, at)| now.since(*at))
     }
 
+    /// Whether no waiter has come or gone at any proxy for a while.
+    pub(super) fn is_quiet(&self, now: Moment) -> bool {
+        now.since(self.active_at) > QUEUE_ANNOUNCE_INTERVAL
+    }
+
     /// Whether other proxies have waiters, or recently had.
     pub(super) fn has_peers(&self) -> bool {
         !self.peers.is_empty()
@@ -196,9 +201,10 @@ impl Roster {
     /// Records a release through any proxy.
     pub(super) fn handle_release(&mut self, now: Moment) {
         self.next.is_held = false;
-        self.is_released = true;
+        let is_repeated = core::mem::replace(&mut self.is_released, true);
         if let Some((_, expected_at)) = &mut self.watched {
-            *expected_at = now.min(*expected_at);
+            // During a hold, heartbeats stand in for notices, and the time of the next one may be long past.
+            *expected_at = if is_repeated { now.min(*expected_at) } else { now };
         }
     }
 

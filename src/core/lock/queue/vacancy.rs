@@ -57,7 +57,7 @@ pub enum HeldBy {
 pub(super) struct Vacancy<E> {
     refusal: Option<Refusal>,
     /// The last [event](Context::events) that has outdated the attempts in flight.
-    changed_at: u64,
+    pub(super) changed_at: u64,
     /// The primaries through which a release was reported since the last attempt began.
     released_on: NodeSet,
     expiry: Moment,

@@ -219,20 +219,27 @@ impl<'a> Waiter<'a> {
         self.for_each_key(if is_retried { Finding::Free } else { Finding::Failed(reason) })
     }
 
-    /// Without a reason for null so far, it ends as a request without WAIT would in its place.
+    /// If it is overdue, or has no reason for null so far, it ends as a request without WAIT would in its place.
     async fn time_out(&mut self) -> Waited {
         let id = self.position.id;
         let (failure, rank) = self.coordinator.queues.read(|queues| (queues.failure(id), queues.rank(id)));
 
-        if failure.is_some() || self.has_reason() {
+        if failure.is_some() {
             return self.expire(failure);
+        }
+
+        let has_reason = self.has_reason();
+        let is_overdue = self.coordinator.can_admit_immediately()
+            && self.coordinator.queues.change(|queues| queues.handle_deadline(id));
+        if has_reason && !is_overdue {
+            return self.expire(None);
         }
 
         self.request.wait = Duration::ZERO;
         match self.coordinator.contend(self.request, rank, self.client).await {
             Decided::Granted(attempt) => self.win(attempt),
             Decided::Held | Decided::Split(_) => self.expire(None),
-            Decided::Unsettled(_, reason) => self.expire(Some(reason)),
+            Decided::Unsettled(_, reason) => self.expire((!has_reason).then_some(reason)),
         }
     }
 
