@@ -78,6 +78,8 @@ pub const HANDSHAKE_ROUND_TRIPS: u32 = 16;
 /// Maximum initial backoff before an attempt to get a semaphore permit is retried because another attempt with the same
 /// `OWNER` is in flight.
 pub const OWNER_TURN_BACKOFF: Duration = Duration::from_millis(2);
+/// For how long a request that loses races goes on to permits that were held when it read them before.
+pub const PERMIT_RETRY_TIME: Duration = Duration::from_millis(500);
 /// Pause after each chunk of a scan through all permits of a semaphore. Another client's lock operation then waits for
 /// one chunk at most, and even continuous scans leave the primaries and the proxy free most of the time.
 pub const PERMIT_SCAN_PAUSE: Duration = Duration::from_millis(2);

@@ -11,6 +11,7 @@
 //! A lock may have about a thousand permits, and reading them must not delay other clients. They are therefore read in
 //! ranges, and full scans run for one client at a time.
 
+use std::collections::BTreeSet;
 use std::iter::once;
 use std::ops::Range;
 use std::pin::Pin;
@@ -28,7 +29,7 @@ use crate::backoff::Backoff;
 use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::release::WakeWaiters;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum, Resources};
-use crate::limits::{NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_SCAN_PAUSE};
+use crate::limits::{NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_RETRY_TIME, PERMIT_SCAN_PAUSE};
 use crate::lock::{
     AcquireVote, DeleteReason, Holder, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen,
     PermitsVote, Quorum, Resource, Token, Ttl,
@@ -115,6 +116,7 @@ impl Coordinator {
         }
         let began = self.clock.now();
         let mut tried = Vec::new();
+        let mut held = BTreeSet::new();
         while tried.len() < permits.count() {
             let (number, seen) = match self.choose_permit(request, (permits, reserved), &tried).await {
                 Ok(Some(_)) if !is_first && client.has_left() => break,
@@ -128,7 +130,7 @@ impl Coordinator {
                 // A second read would only let later requests get there first.
                 self.hints.read_first.remove(hash_keys([permit.resource()]));
             }
-            let decided = self.contend_for_permit(&permit, Contest::new(began), is_first, client).await;
+            let decided = self.contend_for_permit(&permit, is_first, client).await;
             if matches!(decided, Decided::Granted(_)) && seen.stays_mostly_free() {
                 mostly_free.insert(semaphore);
             } else {
@@ -137,7 +139,14 @@ impl Coordinator {
             if !matches!(decided, Decided::Held) {
                 return decided;
             }
+
+            // In a busy semaphore some permit is always changing hands, and all losers would race for that one too.
             tried.push(number);
+            held.insert(number);
+            held.extend(seen.held(self.quorum()).into_iter().map(|(number, _)| number));
+            if self.clock.now().since(began) > PERMIT_RETRY_TIME {
+                tried = held.iter().copied().collect();
+            }
         }
         mostly_free.remove(semaphore);
         Decided::Held
@@ -200,13 +209,13 @@ impl Coordinator {
     async fn contend_for_permit(
         self: &Arc<Self>,
         permit: &AcquireRequest,
-        mut contest: Contest,
         mut is_first: bool,
         client: &ClientPresence,
     ) -> Decided {
         if self.reads_first(permit) && (Box::pin(self.is_taken(permit)).await || !is_first && client.has_left()) {
             return Decided::Held;
         }
+        let mut contest = Contest::new(self.clock.now());
         loop {
             let options = AttemptOptions { is_first: std::mem::take(&mut is_first), wants_ttl: false };
             let decided = self.decide_late(self.start_attempt(permit, options), client).await;
