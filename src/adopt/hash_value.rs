@@ -79,6 +79,12 @@ pub fn holder_in(value: &[u8]) -> Bytes {
     HashValue::parse(&value).map_or(value, |hash| hash.field)
 }
 
+/// Returns a value of the same type whose holder is another, also to code that compares only a prefix or a suffix.
+pub(super) fn of_other_holder(value: &Bytes) -> Bytes {
+    let other = |holder: &[u8]| Bytes::from([b"\x01", holder, b"\x01"].concat());
+    HashValue::parse(value).map_or_else(|| other(value), |hash| HashValue::new(other(&hash.field), 1).encode())
+}
+
 fn digest_of(name: &[u8]) -> u64 {
     u64::from_be_bytes(sha1_smol::Sha1::from(name).digest().bytes().first_chunk().copied().unwrap_or_default())
 }

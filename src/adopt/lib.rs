@@ -369,6 +369,17 @@ impl LockCode {
         Ok(evaluated)
     }
 
+    /// Returns the result on a lock with this `value`, if the code is an acquisition that any other holder would refuse in the
+    /// same way. Like a refused `SET … NX`, it then tells its client nothing about the holder.
+    pub fn refusal_by(&self, value: &[u8], left_ms: u64, now_ms: Option<u64>) -> Option<Evaluated> {
+        let value = Bytes::copy_from_slice(value);
+        let on = |value| self.evaluate(Some(&HeldKey::by_value(value, left_ms)), now_ms).ok();
+        let refusal = on(value.clone()).filter(|it| it.change == KeyChange::Nothing)?;
+
+        let acquires = self.evaluate(None, now_ms).is_ok_and(|on_free| on_free.change != KeyChange::Nothing);
+        (acquires && on(hash_value::of_other_holder(&value))? == refusal).then_some(refusal)
+    }
+
     fn run(&self, key: &mut OneKey<'_>) -> Result<Vec<Reply>, CommandError> {
         let replies = self.instructions.iter().map(|instruction| match instruction {
             Instruction::Command(words) => key.run(words),

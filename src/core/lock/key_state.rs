@@ -189,6 +189,11 @@ impl GrantState {
         self.replicas.iter().any(|replica| replica.record.is_released())
     }
 
+    /// Returns the values that a proposal in flight may yet put in place of the latest.
+    pub fn other_values(&self) -> impl Iterator<Item = &[u8]> {
+        self.replicas.iter().map(|replica| replica.record.value()).filter(|value| *value != self.latest.value())
+    }
+
     /// Whether every member has a record of this acquisition, so that no delayed `SET` can still create one.
     pub fn is_everywhere(&self) -> bool {
         self.replicas.len() == self.quorum.total()

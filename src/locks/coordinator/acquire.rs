@@ -307,9 +307,13 @@ impl Coordinator {
         loop {
             match timeout(interval, &mut deciding).await {
                 Ok(decided) => return decided,
-                Err(_) => rounds.iter().for_each(|round| round.time_out_minority(interval)),
+                Err(_) => rounds.iter().for_each(|round| round.time_out_minority(interval, self.voters())),
             }
         }
+    }
+
+    fn voters(&self) -> NodeSet {
+        self.nodes(self.quorum()).filter_map(|(id, node)| node.round_trip().map(|_| id)).collect()
     }
 
     /// Waits for the attempt's verdict, and returns it with the key that decided it. Meanwhile sends any further

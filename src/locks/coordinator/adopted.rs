@@ -7,6 +7,7 @@
 //! | module | step |
 //! |---|---|
 //! | `take` | creates a grant, with one round of `SET … NX` as RLOCK does |
+//! | `refusal` | refuses a take without a ballot |
 //! | `proposal` | confirms, rewrites or releases a grant, with the two phases of Paxos |
 //! | `last_write` | skips the read if this proxy wrote the record, which it keeps in a `recent` cache |
 //! | `patience` | waits for slow and absent primaries |
@@ -33,6 +34,7 @@ mod patience;
 mod polling;
 mod proposal;
 mod recent;
+mod refusal;
 mod switch;
 mod take;
 mod watch;
@@ -418,9 +420,14 @@ impl<'a> Execution<'a> {
             let is_first = !std::mem::replace(&mut self.has_attempted, true);
             match self.coordinator.take_adopted(&request, is_first, self.client).await? {
                 TakeOutcome::Granted(lock) => return Ok(Some(Served { evaluated, lock })),
-                TakeOutcome::Held if self.refusal.is_some() => return Ok(self.refusal.take().and_then(unchanged)),
+                TakeOutcome::Held(_) if self.refusal.is_some() => return Ok(self.refusal.take().and_then(unchanged)),
                 TakeOutcome::Split(rounds) if Box::pin(self.settle(&request.acquire, &rounds)).await? => {}
-                TakeOutcome::Held | TakeOutcome::Lost | TakeOutcome::Split(_) => return Ok(None),
+                TakeOutcome::Held(holder) => return Ok(self.refusal_by_record(holder.as_ref()).and_then(unchanged)),
+                TakeOutcome::Split(_) => {
+                    let winner = self.contest.as_mut().and_then(|contest| contest.holder.take());
+                    return Ok(self.refusal_by_record(winner.as_ref()).and_then(unchanged));
+                }
+                TakeOutcome::Lost => return Ok(None),
             }
             // The code may depend on the time.
             evaluated = self.evaluate(None)?;
@@ -439,10 +446,8 @@ impl<'a> Execution<'a> {
     }
 
     async fn try_on_grant(&mut self, state: &GrantState, read: &SingleRound<Records>) -> Tried {
-        // A take may be refused for one that is still in flight, so the grant need not be confirmed.
-        if !state.shows_release()
-            && let Some(refusal) = self.refusal.take()
-        {
+        if let Some(refusal) = self.refusal_by_grant(state) {
+            self.note_refusal(state, read.with(|records| records.asked));
             return Ok(unchanged(refusal));
         }
         self.check_doubt(Some(state.latest()))?;
@@ -481,6 +486,8 @@ impl<'a> Execution<'a> {
             return Ok(None);
         }
         if !self.may_propose(state, read).await? {
+            // Any proposal confirms the grant. A crowd that reads in turn would keep the holder from making its own.
+            self.guard.take_if(|_| evaluated.is_none() && self.doubt.is_none());
             return Ok(None);
         }
         let proposed =

@@ -271,11 +271,13 @@ impl AcquireRound {
         });
     }
 
-    /// Counts the pending votes as timed out `after` this long, if a quorum has answered.
-    pub(crate) fn time_out_minority(&self, after: Duration) {
+    /// Counts the pending votes as timed out `after` this long, if a quorum has answered, or would answer a new attempt:
+    /// one of the `voters` may have lost this one's request with its previous connection.
+    pub(crate) fn time_out_minority(&self, after: Duration, voters: NodeSet) {
         let (answered, pending) =
             self.state.with(|state| (state.core.answered(), state.core.outstanding().without(state.core.taken_over())));
-        for node in pending.iter().filter(|_| answered.len() >= self.quorum.needed()) {
+        let available = if pending.intersection(voters).is_empty() { answered.union(voters) } else { answered };
+        for node in pending.iter().filter(|_| available.len() >= self.quorum.needed()) {
             self.count(node, Some(NoVoteReason::TimedOut(after)), |core| core.handle_vote(node, AcquireVote::Silent));
         }
     }

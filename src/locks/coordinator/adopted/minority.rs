@@ -148,11 +148,9 @@ impl Execution<'_> {
 
     /// Whether `evaluated` refuses an acquisition whoever the holder is, or would be the same on a free key.
     fn is_rivals(&self, evaluated: &Evaluated, record: &AdoptedRecord, left: Duration) -> bool {
-        let acquires = self.evaluate(None).is_ok_and(|on_free| on_free.change != KeyChange::Nothing);
-        let on_other = self.evaluate_on(&[record.value(), b"?"].concat(), left);
-        let is_refused =
-            evaluated.change == KeyChange::Nothing && on_other.is_some_and(|other| other.replies == evaluated.replies);
-        acquires && is_refused || self.is_same_on_free(evaluated)
+        let left_ms = self.coordinator.usable_ms(Some(left));
+        self.code.refusal_by(record.value(), left_ms, self.coordinator.wall_clock_ms()).is_some()
+            || self.is_same_on_free(evaluated)
     }
 
     fn evaluate_on(&self, value: &[u8], left: Duration) -> Option<Evaluated> {

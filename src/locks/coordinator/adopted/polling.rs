@@ -84,7 +84,7 @@ impl Coordinator {
 }
 
 impl Execution<'_> {
-    /// Notes that the chosen `state`, which was read at `asked`, has left the command without effect.
+    /// Notes that `state`, which was read at `asked`, has left the command without effect.
     pub(super) fn note_refusal(&self, state: &GrantState, asked: Moment) {
         let polled = &self.coordinator.polled;
         let resource = &self.code.resource;
@@ -102,9 +102,10 @@ impl Execution<'_> {
         let resource = &self.code.resource;
         let arrived = coordinator.clock.now();
         let polled = coordinator.polled.find(resource, arrived).filter(|it| !self.changes(it.record().value()))?;
-        let state = coordinator.read_shared(resource, &polled.reads, arrived).await.filter(GrantState::is_chosen)?;
-        let is_refusal = |evaluated: &Evaluated| evaluated.change == KeyChange::Nothing;
-        let evaluated = self.evaluate_grant(&state).ok()?.filter(is_refusal)?;
+        let state = coordinator.read_shared(resource, &polled.reads, arrived).await?;
+        let is_refusal = |evaluated: &Evaluated| state.is_chosen() && evaluated.change == KeyChange::Nothing;
+        let evaluated =
+            self.refusal_by_grant(&state).or_else(|| self.evaluate_grant(&state).ok()?.filter(is_refusal))?;
         self.has_attempted = true;
         unchanged(evaluated)
     }

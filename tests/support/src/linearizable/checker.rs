@@ -52,11 +52,11 @@ pub fn check(spec: &Spec, history: &[Operation]) -> Result<(), Violation> {
     let mut history: Vec<&Operation> = history.iter().collect();
     history.sort_by_key(|operation| operation.start);
     let mut events = Vec::new();
-    for (index, is_excused) in excused_refusals(spec, &history).into_iter().enumerate() {
-        let operation = history[index];
+    let excused = excused_refusals(spec, &history);
+    for (index, operation) in history.iter().enumerate() {
         if operation.reply.is_none() && operation.request.commands.iter().any(|command| may_write(*command)) {
             events.extend([(operation.start, Event::Fail, index), (spec.horizon(operation), Event::Horizon, index)]);
-        } else if operation.reply.is_some() && !is_excused {
+        } else if operation.reply.is_some() {
             events.extend([(operation.start, Event::Invoke, index), (operation.end, Event::Return, index)]);
         }
     }
@@ -65,7 +65,16 @@ pub fn check(spec: &Spec, history: &[Operation]) -> Result<(), Violation> {
     let mut verdict = Ok(());
     for width in BEAM_WIDTHS {
         let (in_flight, failed, has_pruned) = (Vec::new(), Vec::new(), Cell::new(false));
-        let mut search = Search { spec, history: &history, in_flight, failed, now: Duration::ZERO, width, has_pruned };
+        let mut search = Search {
+            spec,
+            history: &history,
+            excused: &excused,
+            in_flight,
+            failed,
+            now: Duration::ZERO,
+            width,
+            has_pruned,
+        };
         verdict = search.run(&events);
         if verdict.is_ok() || !search.has_pruned.get() {
             break;
@@ -91,8 +100,8 @@ fn may_write(command: Command) -> bool {
         && !matches!(command, Command::Script(Script::Holds | Script::HoldsReadOnly | Script::Count, ..))
 }
 
-/// Returns, for each operation, whether the checker may skip it: it is an acquisition that was refused, without reading
-/// the key's value or ttl, while another acquisition was in flight. Proxies may refuse those even if the key is free.
+/// Returns, for each operation, whether it is an acquisition that got the reply that any other holder would cause, while
+/// another acquisition was in flight. Proxies may refuse those even if the key is free.
 fn excused_refusals(spec: &Spec, history: &[&Operation]) -> Vec<bool> {
     let mut excused = vec![false; history.len()];
     if spec.dialect == Dialect::Redis {
@@ -105,10 +114,11 @@ fn excused_refusals(spec: &Spec, history: &[&Operation]) -> Vec<bool> {
         let operation @ Operation { request, start, end, reply, .. } = history[index];
         let overlaps = earlier_takes_end >= Some(*start)
             || takes.get(position + 1).is_some_and(|next| history[*next].start <= *end);
-        let refusal = model::run(spec, request, Some(Entry { value: LockValue::MAX, ttl_ms: Some(1) }));
-        let is_blind = !refusal.key.value_read
+        let ttl_ms = if let Some(Value::Integer(number @ 0..)) = reply { number.cast_unsigned() } else { 1 };
+        let refusal = model::run(spec, request, Some(Entry { value: LockValue::MAX, ttl_ms: Some(ttl_ms) }));
+        let reads = refusal.key.value_read || request.commands.iter().any(|command| command.reads_ttl());
+        let is_blind = (!reads || request.commands.len() == 1)
             && refusal.key.writes == Writes::Nothing
-            && !request.commands.iter().any(|command| command.reads_ttl())
             && request.framing != Framing::Watched;
         excused[index] = overlaps && is_blind && reply.as_ref().is_some_and(|reply| refusal.matches(reply));
         earlier_takes_end = earlier_takes_end.max(Some(if reply.is_some() { *end } else { spec.horizon(operation) }));
@@ -264,6 +274,8 @@ impl Configuration {
 struct Search<'a> {
     spec: &'a Spec,
     history: &'a [&'a Operation],
+    /// See [`excused_refusals`].
+    excused: &'a [bool],
     /// The history indices of the operations that have started, and whose reply comes later in the history.
     in_flight: Vec<usize>,
     /// The history indices of the operations that have started, never get a reply, and may still take effect.
@@ -349,16 +361,21 @@ impl Search<'_> {
         while !layer.is_empty() {
             reached.extend(layer.extract_if(.., |from| from.linearized & returning != 0));
             let mut next = Vec::new();
-            for operation in self.in_flight.iter().map(|index| self.history[*index]) {
+            for &index in &self.in_flight {
+                let operation = self.history[index];
+                let apply = |from: &Configuration| match from.value {
+                    None if self.excused[index] => vec![from.clone()],
+                    _ => from.apply(self.spec, operation),
+                };
                 let client = 1 << operation.client;
                 let (mut successors, mut stuck) = (Vec::new(), Vec::new());
                 for from in layer.iter().filter(|from| from.linearized & client == 0) {
-                    match from.apply(self.spec, operation) {
+                    match apply(from) {
                         direct if direct.is_empty() || hides_state(operation) => stuck.push(from.clone()),
                         direct => successors.extend(direct),
                     }
                 }
-                successors.extend(self.drift(stuck).iter().flat_map(|from| from.apply(self.spec, operation)));
+                successors.extend(self.drift(stuck).iter().flat_map(apply));
                 next.extend(
                     successors.into_iter().map(|it| Configuration { linearized: it.linearized | client, ..it }),
                 );
