@@ -623,7 +623,9 @@ fn record_departure<W, E: Clone>(
     let arrival = if kept_for.is_zero() { context.arrival() } else { arrival };
     let departure = Departure { owner, arrival, kept_for };
     for name in waiter.names.iter() {
-        if let Some(remote) = lines.get_mut(name).and_then(|line| line.remote.as_mut()) {
+        let Some(line) = lines.get_mut(name) else { continue };
+        line.note_departure(departure, context.now);
+        if let Some(remote) = &mut line.remote {
             remote.roster.handle_departure(departure, context.now);
         }
     }

@@ -238,6 +238,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             return;
         }
 
+        notice.departures.iter().for_each(|departure| line.note_departure(*departure, self.context.now));
         if notice.is_held && !name.is_semaphore {
             line.handle_remote_grant(&mut self.context);
         }

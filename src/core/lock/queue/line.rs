@@ -54,6 +54,7 @@ pub(super) struct Line<E> {
     /// The waiters that linger while the line is [idle](Self::is_idle), and the [event](Context::events) before the last began to.
     pub(super) lingering: BTreeSet<WaiterId>,
     pub(super) idle_since: u64,
+    pub(super) expects_retries_from: Moment,
     pub(super) vacancy: Vacancy<E>,
     /// Whether a waiter has turned out to need its place for longer than one attempt.
     pub(super) is_settled: bool,
@@ -79,6 +80,7 @@ impl<E> Default for Line<E> {
             present: 0,
             lingering: BTreeSet::new(),
             idle_since: 0,
+            expects_retries_from: Moment::from_micros(0),
             vacancy: Vacancy::default(),
             is_settled: false,
             announce_at: Moment::END,

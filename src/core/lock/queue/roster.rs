@@ -15,6 +15,7 @@ use self::peers::{Peer, Peers, Place, Source};
 use super::access::Access;
 use super::heartbeat::Senders;
 use super::notice::{Departure, Listed, Listing, OwnerHash, QueueNotice, RollCall};
+use super::timeouts::LINGER;
 use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_POSITIONS};
 use crate::lock::{Arrival, Moment};
 
@@ -97,7 +98,11 @@ impl Roster {
     pub(super) fn confirms_waiter_ahead_of(&self, request: Listed, since: Moment, now: Moment) -> bool {
         let mut fresh =
             self.peers.live(now).filter(|peer| peer.heard_at > since && peer.listing.time > request.arrival);
-        fresh.any(|peer| peer.has_present_ahead_of(request, self.sender))
+        fresh.any(|peer| {
+            // A waiter that was answered before the request arrived has stopped lingering by then.
+            let has_outlasted = peer.heard_at > since.after(2 * LINGER + peer.round_trip);
+            peer.has_present_ahead_of(request, self.sender) || has_outlasted && peer.ahead_of(request, self.sender) > 0
+        })
     }
 
     /// Whether the head may have the lock when this proxy releases it.

@@ -10,10 +10,15 @@
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use super::line::Line;
+use super::notice::Departure;
 use super::{Access, Name, Queues, State, Timer, Waiter, WaiterId};
 use crate::limits::QUEUE_POSITION_TTL;
+use crate::lock::Moment;
 
-const LINGER: Duration = Duration::from_millis(250);
+pub(super) const LINGER: Duration = Duration::from_millis(250);
+/// After a waiter has lingered in vain, a line keeps no key free for an `RMLOCK` between its turns for this long.
+const DISTRUST: Duration = Duration::from_secs(2);
 
 impl<W: Clone, E: Clone> Queues<W, E> {
     /// Handles a waiter's timeout. Returns whether it has become overdue.
@@ -55,8 +60,12 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     pub(super) fn cut_lingering_short(&mut self, name: &Name) {
         let Some(line) = self.lines.get_mut(name).filter(|line| !line.is_idle(name, &self.context)) else { return };
         let has_readers = line.vacancy.has_readers();
-        let may_starve =
-            |it: &Waiter<W>| has_readers && it.rank.listed.access == Access::Exclusive || it.turns.has_turn();
+        let expects_retries = line.expects_retries_from <= self.context.now;
+        let may_starve = |it: &Waiter<W>| {
+            let awaits_readers = has_readers && it.rank.listed.access == Access::Exclusive;
+            let awaits_turn = expects_retries && it.names.len() > 1;
+            awaits_readers || awaits_turn || it.turns.has_turn()
+        };
 
         for id in core::mem::take(&mut line.lingering) {
             if !self.waiters.get(&id).is_some_and(may_starve) {
@@ -69,5 +78,14 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         let Some(State::Lingering(until)) = self.waiters.get(&id).map(|waiter| waiter.state) else { return };
         let lingered = LINGER.saturating_sub(until.since(self.context.now));
         self.remove(id, QUEUE_POSITION_TTL.saturating_sub(lingered));
+    }
+}
+
+impl<E> Line<E> {
+    /// Handles a waiter's departure from any proxy. The time for which its place is kept shows how long it has lingered.
+    pub(super) fn note_departure(&mut self, Departure { kept_for, .. }: Departure, now: Moment) {
+        if kept_for + LINGER == QUEUE_POSITION_TTL {
+            self.expects_retries_from = now.after(DISTRUST);
+        }
     }
 }

@@ -50,8 +50,6 @@ enum Attempted {
     Void,
     /// It failed, and its records cannot have reached a quorum.
     NotRun(NoQuorum),
-    /// It has met this record on a quorum.
-    Refused(Option<Bytes>),
     Decided(Decided),
 }
 
@@ -60,8 +58,7 @@ pub(super) enum TakeOutcome {
     /// or released it.
     Granted(Option<AdoptedLock>),
     /// The lock was not acquired, because it is held or another client's attempt to acquire it is in flight or queued.
-    /// It has the record that the attempt has met on a quorum, if any.
-    Held(Option<Bytes>),
+    Held,
     /// The attempt had no effect, and did not show whether the key is held.
     Lost,
     /// Likewise, because rivals split the votes.
@@ -208,8 +205,7 @@ impl Coordinator {
     ) -> Result<Result<Attempt, TakeOutcome>, Unserved> {
         let (unsettled, failure): (_, fn(NoQuorum) -> Unserved) = match attempted {
             Attempted::Decided(Decided::Granted(attempt)) => return Ok(Ok(attempt)),
-            Attempted::Decided(Decided::Held) => return Ok(Err(TakeOutcome::Held(None))),
-            Attempted::Refused(holder) => return Ok(Err(TakeOutcome::Held(holder))),
+            Attempted::Decided(Decided::Held) => return Ok(Err(TakeOutcome::Held)),
             Attempted::Decided(Decided::Split(rounds)) => return Ok(Err(TakeOutcome::Split(rounds))),
             Attempted::Void => {
                 self.counters.rlock_split_retries.increment();
@@ -287,12 +283,7 @@ impl Coordinator {
             AcquireVerdict::Held if key.round.holder().is_some_and(|record| AdoptedRecord::marks_release(&record)) => {
                 return Attempted::Void;
             }
-            AcquireVerdict::Held => {
-                return match self.refusal(&attempt, &key.round, verdict) {
-                    Decided::Held => Attempted::Refused(key.round.holder()),
-                    split => Attempted::Decided(split),
-                };
-            }
+            AcquireVerdict::Held => return Attempted::Decided(self.refusal(&attempt, &key.round, verdict)),
             AcquireVerdict::Split => self.explain(key.round.report()),
             _ => Box::pin(self.without_minority(&attempt, self.failure_reason(&key.round, verdict))).await,
         };
@@ -341,8 +332,7 @@ impl Coordinator {
         loop {
             match self.within_timeout(&mut waiting, || attempt.key.round.report().0).await {
                 Some(result) => return result,
-                // Without a quorum of answers its effect would be unknown, so it could not be repeated.
-                None => attempt.key.round.time_out_minority(self.rules.node_timeout, NodeSet::EMPTY),
+                None => attempt.key.round.time_out_minority(self.rules.node_timeout),
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::coordinator::acquire::Decided;
 use crate::coordinator::acquire::contest::Contest;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
-use crate::limits::PROMPT_REPLY;
+use crate::limits::RACE_MAX_DURATION;
 use crate::lock::queue::{Obstacle, Rank};
 
 /// The pauses between reads of a free lock that a waiter is expected to take.
@@ -105,9 +105,8 @@ impl Coordinator {
                     return Break(self.outcome_behind_slow_waiter());
                 }
                 Obstacle::Pending => was_pending = true,
-                // By now, waiters that had left would no longer be listed, and a dead proxy's would be passed over.
-                Obstacle::Unconfirmed(_) if waited > PROMPT_REPLY + 6 * self.round_trip() => {
-                    return Break(Decided::Held);
+                Obstacle::Unconfirmed(_) if waited > RACE_MAX_DURATION => {
+                    return Break(Decided::no_quorum(NoQuorum::contended()));
                 }
                 Obstacle::Unconfirmed(ahead) => {
                     if self.vacancies(&mut contest, request, client).await? > ahead {
