@@ -80,6 +80,8 @@ pub struct Coordinator {
     counters: Arc<Counters>,
     queues: WaitQueues,
     adopted_queues: KeyQueues,
+    /// Likewise for the confirmations among them, and their backoff.
+    confirmations: KeyQueues,
     last_writes: Recent<LastWrite>,
     polled: Recent<Polled>,
     age_queries: AgeQueries,
@@ -138,6 +140,7 @@ impl Coordinator {
             queues: WaitQueues::new(coordinator.clone(), &rules, clock, Arc::clone(&counters)),
             counters,
             adopted_queues: KeyQueues::default(),
+            confirmations: KeyQueues::default(),
             last_writes: Recent::default(),
             polled: Recent::default(),
             age_queries: AgeQueries::default(),

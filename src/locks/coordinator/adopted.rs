@@ -7,7 +7,7 @@
 //! | module | step |
 //! |---|---|
 //! | `take` | creates a grant, with one round of `SET … NX` as RLOCK does |
-//! | `refusal` | refuses a take without a ballot |
+//! | `unconfirmed` | answers the rivals and readers of a new grant with few ballots |
 //! | `proposal` | confirms, rewrites or releases a grant, with the two phases of Paxos |
 //! | `last_write` | skips the read if this proxy wrote the record, which it keeps in a `recent` cache |
 //! | `patience` | waits for slow and absent primaries |
@@ -34,9 +34,9 @@ mod patience;
 mod polling;
 mod proposal;
 mod recent;
-mod refusal;
 mod switch;
 mod take;
+mod unconfirmed;
 mod watch;
 
 use std::sync::Arc;
@@ -60,6 +60,7 @@ pub(super) use self::polling::Polled;
 use self::proposal::{Proposal, Proposed, Source};
 pub(super) use self::recent::Recent;
 use self::take::TakeOutcome;
+use self::unconfirmed::Fallback;
 use super::acquire::Decided;
 use super::acquire::contest::{Contest, Rounds};
 use super::acquire::hints::hash_keys;
@@ -207,6 +208,7 @@ struct Execution<'a> {
     /// The precomputed reply to give if the lock turns out to be held. `None` unless the command, like `SET NX`,
     /// depends on nothing but the key's existence.
     refusal: Option<Evaluated>,
+    fallback: Option<Box<Fallback>>,
     /// `Some` once the command's WATCH of a free key has been recorded on a quorum, so that a later acquisition is
     /// detected. Holds the registration, and the primaries that stored it.
     registered: Option<(Registration, NodeSet)>,
@@ -243,6 +245,7 @@ impl<'a> Execution<'a> {
             read_only: NodeSet::EMPTY,
             guard: None,
             refusal: None,
+            fallback: None,
             registered: None,
             contest: None,
             has_attempted: false,
@@ -333,7 +336,12 @@ impl<'a> Execution<'a> {
         let coordinator = self.coordinator;
         let resource = &self.code.resource;
         let read = self.read().await;
-        let (version, left) = match self.state_of(&read).await {
+        let state = self.state_of(&read).await;
+        if let Some(evaluated) = self.fall_back(state.as_ref()) {
+            return Ok(unchanged(evaluated));
+        }
+
+        let (version, left) = match state {
             None => return self.wait_for_conclusion(&read).await,
             Some(KeyState::Adopted(state)) if state.is_chosen() && state.latest().is_released() => {
                 // The proxy that released it may have died before it deleted the records.
@@ -422,12 +430,11 @@ impl<'a> Execution<'a> {
                 TakeOutcome::Granted(lock) => return Ok(Some(Served { evaluated, lock })),
                 TakeOutcome::Held(_) if self.refusal.is_some() => return Ok(self.refusal.take().and_then(unchanged)),
                 TakeOutcome::Split(rounds) if Box::pin(self.settle(&request.acquire, &rounds)).await? => {}
-                TakeOutcome::Held(holder) => return Ok(self.refusal_by_record(holder.as_ref()).and_then(unchanged)),
-                TakeOutcome::Split(_) => {
-                    let winner = self.contest.as_mut().and_then(|contest| contest.holder.take());
-                    return Ok(self.refusal_by_record(winner.as_ref()).and_then(unchanged));
+                TakeOutcome::Held(holder) => {
+                    self.note_winner(holder);
+                    return Ok(None);
                 }
-                TakeOutcome::Lost => return Ok(None),
+                TakeOutcome::Lost | TakeOutcome::Split(_) => return Ok(None),
             }
             // The code may depend on the time.
             evaluated = self.evaluate(None)?;
@@ -441,7 +448,11 @@ impl<'a> Execution<'a> {
         match self.coordinator.settle(contest, request, rounds, self.client).await {
             None => Ok(!self.coordinator.rules.limits_attempts() || !self.coordinator.is_past(Some(self.deadline))),
             Some(Decided::Unsettled(_, reason)) => Err(Unserved::NotRun(reason)),
-            Some(_) => Ok(false),
+            Some(_) => {
+                let holder = contest.holder.take();
+                self.note_winner(holder);
+                Ok(false)
+            }
         }
     }
 
@@ -485,9 +496,10 @@ impl<'a> Execution<'a> {
             sleep(left).await;
             return Ok(None);
         }
+        if evaluated.is_none() && self.doubt.is_none() {
+            return Box::pin(self.confirm(state, read)).await;
+        }
         if !self.may_propose(state, read).await? {
-            // Any proposal confirms the grant. A crowd that reads in turn would keep the holder from making its own.
-            self.guard.take_if(|_| evaluated.is_none() && self.doubt.is_none());
             return Ok(None);
         }
         let proposed =

@@ -6,6 +6,8 @@ pub(crate) enum Code {
     Set,
     /// A script that takes the lock or keeps it, and so reads the holder's value, as bsm/redislock's does.
     Script,
+    /// A script whose refusal has the holder's value.
+    Curious,
     /// A re-entrant lock.
     Hash,
     /// Likewise, and a refusal has the holder's ttl.
@@ -27,6 +29,10 @@ impl Code {
         match self {
             Self::Set => None,
             Self::Script => Some(take_or_keep.to_owned()),
+            Self::Curious => Some(
+                "return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2]) or redis.call('get', KEYS[1])"
+                    .to_owned(),
+            ),
             Self::Hash => Some(enter("0")),
             Self::Redisson => Some(enter("redis.call('pttl', KEYS[1])")),
         }
@@ -38,7 +44,7 @@ impl Code {
 
     pub(super) fn release(self) -> String {
         self.if_held(match self {
-            Self::Set | Self::Script => "redis.call('del', KEYS[1])",
+            Self::Set | Self::Script | Self::Curious => "redis.call('del', KEYS[1])",
             Self::Hash | Self::Redisson => {
                 "redis.call('hincrby', KEYS[1], ARGV[1], -1) < 1 and redis.call('del', KEYS[1])"
             }
@@ -47,7 +53,7 @@ impl Code {
 
     fn if_held(self, action: &str) -> String {
         let is_held = match self {
-            Self::Set | Self::Script => "redis.call('get', KEYS[1]) == ARGV[1]",
+            Self::Set | Self::Script | Self::Curious => "redis.call('get', KEYS[1]) == ARGV[1]",
             Self::Hash | Self::Redisson => "redis.call('hexists', KEYS[1], ARGV[1]) == 1",
         };
         format!("return {is_held} and {action} or 0")

@@ -4,20 +4,20 @@ use std::ops::Range;
 
 use super::{HOLDER, ONCE, play};
 use crate::clients::{Arrivals, Client, Code, Crowd, Kind};
-use crate::hosts::{A, B, C, P0, P1, P2};
+use crate::hosts::{A, ABC, B, C, P0, P1, P2};
 use crate::oracles::Request;
-use crate::schedule::Event::{Run, RunCrowd, Slow};
-use crate::schedule::{EVER, Event, Ms, Schedule};
+use crate::schedule::Event::{Run, RunCrowd, Slow, Stop};
+use crate::schedule::{EVER, Event, How, Ms, Schedule};
 use crate::world::World;
 
-/// The proxies are no longer young.
-const START: Ms = 1_500;
+/// The proxies are no longer young, and have measured their distances.
+const START: Ms = 6_000;
 const END: Ms = START + 10_000;
 /// A request of the packages, with `wait=1`.
 const REQUEST: Client = Client { owner: Some(0), wait: 1_000, hold: (10, 10), ..ONCE };
 const POLLER: Client = Client { ttl: 30_000, hold: (10, 30), pause: (100, 100), repeats: 1_000, ..ONCE };
 
-/// Three sites, each with a member and a proxy.
+/// Three sites, each with a member and a proxy. The delays begin after the links are up, which shrinks their windows.
 fn sites(round_trip: Ms, events: impl IntoIterator<Item = (Ms, Event)>) -> Schedule {
     let distances =
         [(P0, B | C), (P1, A | C), (P2, A | B)].map(|(proxy, far)| (0, Slow(proxy, far, round_trip - 2, EVER)));
@@ -92,6 +92,41 @@ fn scripts_that_poll_get_as_many_grants_as_set_nx() {
         let [set, scripts @ ..] = [Code::Set, Code::Script, Code::Hash, Code::Redisson].map(grants);
         assert!(scripts.iter().all(|it| it * 5 >= set * 4), "{round_trip} ms: {scripts:?} against {set}");
     }
+}
+
+#[test]
+fn pollers_that_ask_for_the_holder_get_no_error() {
+    let pollers = |size| [workers(Client { kind: Kind::Adopted, code: Code::Curious, ..POLLER }, size)];
+    let scattered =
+        Schedule::new(END, pollers(100)).with_proxies(3).with(|it| (it.is_routine, it.round_trip) = (true, (2, 60)));
+    for schedule in [sites(60, pollers(30)), scattered] {
+        let grants = play(&schedule).held();
+        assert!(grants >= 10, "{grants} grants");
+    }
+}
+
+#[test]
+fn an_rmlock_that_repeats_a_short_wait_gets_busy_keys() {
+    let rival = Client { wait: 30_000, hold: (300, 300), pause: (0, 0), ..POLLER };
+    for pause in [0, 100] {
+        let repeater = Client { more_locks: 1, owner: Some(1), wait: 50, pause: (pause, pause), ..POLLER };
+        let events = [workers(rival, 2), workers(Client { lock: 1, ..rival }, 2), (START + 500, Run(repeater))];
+        let world = play(&sites(60, events));
+        let grants = world.requests().filter(|it| it.client.more_locks > 0 && it.is_granted()).count();
+        assert!(grants >= 3, "{grants} grants with pauses of {pause} ms");
+    }
+}
+
+#[test]
+fn a_distant_dead_proxys_waiter_causes_no_null() {
+    let events = [
+        (0, Slow(P1, ABC, 80, EVER)),
+        (0, Run(Client { hold: (9_100, 9_100), ..ONCE })),
+        (8_000, Run(Client { proxy: 1, wait: 30_000, ..ONCE })),
+        (9_000, Stop(P1, How::Crash, EVER)),
+        (9_200, Run(ONCE)),
+    ];
+    assert!(play(&Schedule::new(END, events)).granted_at(2).is_some());
 }
 
 #[test]

@@ -71,7 +71,10 @@ fn rival(random: &mut Random) -> Client {
         Kind::Permit if random.percent(70) => {
             Client { more_permits: random.pick(&[22, 38]), hold: (100, 1_500), ..client }
         }
-        Kind::Adopted => Client { code: random.pick(&[Code::Set, Code::Script, Code::Hash, Code::Redisson]), ..client },
+        Kind::Adopted => Client {
+            code: random.pick(&[Code::Set, Code::Script, Code::Curious, Code::Hash, Code::Redisson]),
+            ..client
+        },
         Kind::Plain | Kind::Shared if random.percent(20) => Client { more_locks: 1, ..client },
         _ => client,
     };

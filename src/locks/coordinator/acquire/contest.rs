@@ -13,7 +13,7 @@ use super::round::AcquireRound;
 use super::{Attempt, Decided};
 use crate::backoff::Backoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
-use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
+use crate::limits::{PRIMARIES, RACE_MAX_DURATION, ROUND_MAX_DURATION};
 use crate::lock::{
     AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, KeyState, Moment, NodeId,
     Quorum, Race, RaceStep, Readers, ReadersVote, Resource, Rival, Survey, Token,
@@ -37,11 +37,21 @@ pub(crate) struct Contest {
     unproven: Vec<u64>,
     /// Whether the last round has found an unproven RMLOCK.
     pub(crate) awaits_proof: bool,
+    /// The record of the first key that the last read has found on a quorum, and its ttl.
+    pub(crate) holder: Option<(Bytes, Duration)>,
 }
 
 impl Contest {
     pub(crate) fn new(began: Moment) -> Self {
-        Self { race: Race::default(), began, splits: 0, readers: Vec::new(), unproven: Vec::new(), awaits_proof: false }
+        Self {
+            race: Race::default(),
+            began,
+            splits: 0,
+            readers: Vec::new(),
+            unproven: Vec::new(),
+            awaits_proof: false,
+            holder: None,
+        }
     }
 
     pub(crate) fn deadline(&self) -> Moment {
@@ -222,13 +232,15 @@ impl Coordinator {
         times.sort_unstable();
         let prompt = times.partition_point(|time| *time < self.rules.node_timeout);
         times.truncate(prompt.max(quorum.needed()));
-        times.pop().unwrap_or_default()
+        // A probe that has outlasted the longest round has measured an outage.
+        times.pop().unwrap_or_default().min(ROUND_MAX_DURATION)
     }
 
     async fn read_for(&self, contest: &mut Contest, request: &AcquireRequest) -> RaceStep {
         let began = self.clock.now();
         let reads: Vec<_> = request.resources.iter().map(|key| self.read_records(key, agree, Voters::Sound)).collect();
         let tallies = join_all(reads.iter().map(|read| read.answer(|records| records.inspect.clone()))).await;
+        contest.holder = tallies[0].holder().map(Bytes::copy_from_slice).zip(tallies[0].remaining());
         let mut survey = self.survey(request, (reads[0].quorum, began), |key, node| match tallies[key].vote(node) {
             _ if tallies[key].is_pending(node) => Found::Pending,
             InspectVote::Free => Found::Vacant,

@@ -88,8 +88,13 @@ impl Execution<'_> {
     pub(super) fn note_refusal(&self, state: &GrantState, asked: Moment) {
         let polled = &self.coordinator.polled;
         let resource = &self.code.resource;
-        let is_new = || polled.find(resource, asked).is_none_or(|it| it.record().grant() != state.latest().grant());
-        if self.has_attempted && self.code.counts() && is_new() {
+        if !self.has_attempted || !self.code.counts() {
+            return;
+        }
+
+        if let Some(known) = polled.find(resource, asked).filter(|it| it.record().grant() == state.latest().grant()) {
+            polled.update(resource, known.record(), |polled| polled.refused = asked);
+        } else {
             let latest = Mutex::new((asked, state.clone()));
             let reads = SharedReads { holder: state.latest().clone(), since: asked, latest, held: Semaphore::new(0) };
             polled.insert(resource, Polled { reads: Arc::new(reads), refused: asked }, asked);
@@ -102,6 +107,11 @@ impl Execution<'_> {
         let resource = &self.code.resource;
         let arrived = coordinator.clock.now();
         let polled = coordinator.polled.find(resource, arrived).filter(|it| !self.changes(it.record().value()))?;
+        // Among short holds, a read would only delay the attempt.
+        if polled.refused.since(polled.reads.since) < 4 * coordinator.round_trip() {
+            return None;
+        }
+
         let state = coordinator.read_shared(resource, &polled.reads, arrived).await?;
         let is_refusal = |evaluated: &Evaluated| state.is_chosen() && evaluated.change == KeyChange::Nothing;
         let evaluated =

@@ -11,6 +11,7 @@
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
@@ -21,6 +22,7 @@ use super::proposal::Basis;
 use super::watch::Notified;
 use crate::adopt::{LockCode, Registration};
 use crate::coordinator::acquire::contest::Rounds;
+use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
 use crate::coordinator::keeping::repair::{Repairable, complete_or};
 use crate::coordinator::retry::MembershipBackoff;
@@ -58,7 +60,8 @@ pub(super) enum TakeOutcome {
     /// or released it.
     Granted(Option<AdoptedLock>),
     /// The lock was not acquired, because it is held or another client's attempt to acquire it is in flight or queued.
-    Held,
+    /// After a retry, it has the holder's record and ttl.
+    Held(Option<(Bytes, Duration)>),
     /// The attempt had no effect, and did not show whether the key is held.
     Lost,
     /// Likewise, because rivals split the votes.
@@ -96,14 +99,17 @@ impl Coordinator {
         }
         let acquire = &request.acquire;
         let mut counter_read = None;
+        let mut retry = None;
         let start = || {
-            let attempt = self.start_attempt(acquire, AttemptOptions { is_first, wants_ttl: false });
+            let attempt = self.start_attempt(acquire, AttemptOptions { is_first, wants_ttl: !is_first });
+            retry = (!is_first).then(|| Arc::clone(&attempt.key.round));
             counter_read = Some(self.submit_counter_read(acquire.resource()));
             attempt
         };
         let decided = self.attempt_adopted(request, is_first, start, client).await;
         let attempt = match self.granted(acquire, decided, client)? {
             Ok(attempt) => attempt,
+            Err(TakeOutcome::Held(_)) => return Ok(TakeOutcome::Held(retry.and_then(|round| self.holder_of(&round)))),
             Err(outcome) => return Ok(outcome),
         };
         let counters = match counter_read {
@@ -111,6 +117,11 @@ impl Coordinator {
             _ => Box::pin(self.read_counters(acquire.resource())).await?,
         };
         self.finish_take(request, attempt, &counters, client).await
+    }
+
+    fn holder_of(&self, round: &AcquireRound) -> Option<(Bytes, Duration)> {
+        let left = round.forecast().quorum_at(round.quorum)?.since(self.clock.now());
+        round.holder().filter(|_| !left.is_zero()).map(|record| (record, left))
     }
 
     /// Acquires an adopted lock for a transaction with WATCH: reserves the key with a placeholder record, checks that
@@ -205,7 +216,7 @@ impl Coordinator {
     ) -> Result<Result<Attempt, TakeOutcome>, Unserved> {
         let (unsettled, failure): (_, fn(NoQuorum) -> Unserved) = match attempted {
             Attempted::Decided(Decided::Granted(attempt)) => return Ok(Ok(attempt)),
-            Attempted::Decided(Decided::Held) => return Ok(Err(TakeOutcome::Held)),
+            Attempted::Decided(Decided::Held) => return Ok(Err(TakeOutcome::Held(None))),
             Attempted::Decided(Decided::Split(rounds)) => return Ok(Err(TakeOutcome::Split(rounds))),
             Attempted::Void => {
                 self.counters.rlock_split_retries.increment();
@@ -332,7 +343,8 @@ impl Coordinator {
         loop {
             match self.within_timeout(&mut waiting, || attempt.key.round.report().0).await {
                 Some(result) => return result,
-                None => attempt.key.round.time_out_minority(self.rules.node_timeout),
+                // Without a quorum of answers its effect would be unknown, so it could not be repeated.
+                None => attempt.key.round.time_out_minority(self.rules.node_timeout, NodeSet::EMPTY),
             }
         }
     }

@@ -95,7 +95,7 @@ fn a_blind_take_may_be_refused_beside_another_take() {
     let script = |script, reply| op(2, 5, 10, Command::Script(script, 3, 500), reply);
     accepts(&[refused(1, 5), script(Script::TakeOrRenew, int(0))]);
     rejects(&[taken(0, 3, 500), refused(1, 5), script(Script::TakeOrRenew, int(0))]);
-    rejects(&[refused(1, 5), script(Script::TakeOrGet, Value::bulk("2"))]);
+    rejects(&[refused(0, 0), refused(1, 5), script(Script::TakeOrGet, Value::bulk("2"))]);
     rejects(&[op(0, 0, 1, set_nx(3, 10), FAILED), refused(1, 900), refused(1, 1_200)]);
 }
 

@@ -1,0 +1,118 @@
+//! Answers the rivals and readers of a grant that is not confirmed. In a crowd, their ballots would keep the holder from
+//! releasing it.
+//!
+//! A reply may show only a chosen state. But a take that any holder would refuse shows none, so records on a quorum
+//! suffice, as for `RLOCK`. Other commands have the grant confirmed, one at a time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use super::proposal::{Proposal, Proposed, Source};
+use super::{Execution, Tried};
+use crate::adopt::{Consulted, Evaluated, KeyChange, holder_in};
+use crate::coordinator::inspect::Records;
+use crate::lock::{AdoptedRecord, GrantState, KeyState, SafetyBounds};
+use crate::primary::SingleRound;
+
+/// A result that holds once the grant of `record` has ended. Among short holds, each grant ends before a reply can show it.
+pub(super) struct Fallback {
+    record: AdoptedRecord,
+    evaluated: Evaluated,
+}
+
+impl Execution<'_> {
+    /// Returns the refusal by a grant that a read has found on a quorum, whichever of its values is chosen.
+    pub(super) fn refusal_by_grant(&self, state: &GrantState) -> Option<Evaluated> {
+        if state.shows_release() {
+            return None;
+        }
+
+        let left_ms = self.coordinator.shown_ms(state);
+        let refusal = self.refusal_by(state.latest().value(), left_ms)?;
+        state.other_values().all(|value| self.refusal_by(value, left_ms).is_some()).then_some(refusal)
+    }
+
+    /// Tries to have the grant confirmed, for the next read to show.
+    pub(super) async fn confirm(&mut self, state: &GrantState, read: &SingleRound<Records>) -> Tried {
+        let coordinator = self.coordinator;
+        let resource = &self.code.resource;
+        self.prepare_fallback(state);
+
+        if self.may_propose(state, read).await? {
+            // The turn lasts through the backoff after a lost ballot, or the next command would duel in its place.
+            let Some(_turn) = coordinator.confirmations.try_lock(resource) else {
+                self.guard = None;
+                return self.pause().await.map(|()| None);
+            };
+            let proposed = coordinator.propose(resource, state, Source::Read(read), Proposal::Confirm, None).await?;
+            if matches!(proposed, Proposed::Lost) {
+                // The holder reads and proposes again in about the time that this command took for that.
+                self.guard = None;
+                let took = coordinator.clock.now().since(read.with(|records| records.asked));
+                sleep((2 * took).min(SafetyBounds::PROMPT / 2)).await;
+            }
+            self.conclude(proposed, state.latest(), None).await?;
+        }
+
+        // A crowd that reads in turn would keep the holder from proposing.
+        self.guard = None;
+        Ok(None)
+    }
+
+    /// Notes the record that has won a race, and its ttl. The next read may be too late to find it.
+    pub(super) fn note_winner(&mut self, winner: Option<(Bytes, Duration)>) {
+        if let Some((record, left)) = winner
+            && let Some(record) = AdoptedRecord::parse(&record)
+        {
+            self.prepare_fallback(&GrantState::assumed(&record, left, self.coordinator.quorum()));
+        }
+    }
+
+    /// Returns the [`Fallback`], if `state` shows that its grant has ended, and the command is no longer prompt.
+    pub(super) fn fall_back(&mut self, state: Option<&KeyState>) -> Option<Evaluated> {
+        let record = &self.fallback.as_ref()?.record;
+        let has_ended = match state? {
+            KeyState::Free => true,
+            KeyState::Adopted(state) => state.latest().grant() != record.grant() && !state.latest().is_legacy(),
+            KeyState::Token(..) | KeyState::Foreign(_) => false,
+        };
+
+        let is_late = self.coordinator.clock.now().since(self.patience.began) > SafetyBounds::PROMPT;
+        self.fallback.take_if(|_| has_ended && is_late && self.doubt.is_none()).map(|it| it.evaluated)
+    }
+
+    fn prepare_fallback(&mut self, state: &GrantState) {
+        if let Some(evaluated) = self.result_after_end(state) {
+            self.fallback = Some(Box::new(Fallback { record: state.latest().clone(), evaluated }));
+        }
+    }
+
+    /// A read takes effect between the grant and the next. A rival is refused by it, since no client can rely on it any more.
+    fn result_after_end(&self, state: &GrantState) -> Option<Evaluated> {
+        let record = state.latest();
+        if self.code.watch.is_some() || record.is_legacy() {
+            return None;
+        }
+
+        let on_free = self.evaluate(None).ok()?;
+        match &on_free.change {
+            KeyChange::Nothing if self.code.is_read_only() => Some(on_free),
+            KeyChange::Take(value, _) if record.version() == 0 && holder_in(value) != holder_in(record.value()) => {
+                self.evaluate_grant(state).ok()?.filter(|it| it.change == KeyChange::Nothing)
+            }
+            _ => None,
+        }
+    }
+
+    fn refusal_by(&self, value: &[u8], left_ms: u64) -> Option<Evaluated> {
+        if self.code.watch.is_some() || self.doubt.is_some() {
+            return None;
+        }
+
+        // A transaction's other commands may be plain reads.
+        let refusal = self.code.refusal_by(value, left_ms, self.coordinator.wall_clock_ms());
+        refusal.filter(|it| it.replies.len() == 1 || it.consulted <= Consulted::Existence)
+    }
+}
