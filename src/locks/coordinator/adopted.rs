@@ -60,7 +60,7 @@ pub(super) use self::polling::Polled;
 use self::proposal::{Proposal, Proposed, Source};
 pub(super) use self::recent::Recent;
 use self::take::TakeOutcome;
-use self::unconfirmed::Fallback;
+use self::unconfirmed::{Fallback, Rivalry};
 use super::acquire::Decided;
 use super::acquire::contest::{Contest, Rounds};
 use super::acquire::hints::hash_keys;
@@ -135,7 +135,7 @@ impl Coordinator {
         let (patience, last_write) = self.begin_command(code, client).await;
         let mut execution = Execution::new(self, code, max_ttl, client, patience);
         execution.held_back = last_write.as_ref().map(|last| last.record.clone());
-        let served = execution.run(last_write).await;
+        let served = execution.run(last_write).await.or_else(|error| execution.refuse_loser(error));
         execution.note_end(&served);
 
         let served = execution.doubt.take().map_or(served, |doubt| Err(doubt.proposal.reason.into()));
@@ -209,6 +209,7 @@ struct Execution<'a> {
     /// depends on nothing but the key's existence.
     refusal: Option<Evaluated>,
     fallback: Option<Box<Fallback>>,
+    rivalry: Rivalry,
     /// `Some` once the command's WATCH of a free key has been recorded on a quorum, so that a later acquisition is
     /// detected. Holds the registration, and the primaries that stored it.
     registered: Option<(Registration, NodeSet)>,
@@ -246,6 +247,7 @@ impl<'a> Execution<'a> {
             guard: None,
             refusal: None,
             fallback: None,
+            rivalry: Rivalry::None,
             registered: None,
             contest: None,
             has_attempted: false,
@@ -391,6 +393,9 @@ impl<'a> Execution<'a> {
         self.check_doubt(None)?;
         self.guard = None;
         coordinator.hints.read_first.remove(hash_keys([resource]));
+        if self.rivalry == Rivalry::MetHolder {
+            self.rivalry = Rivalry::Lost;
+        }
         // Nothing is left to release, so a client that has left is no longer worth a retry.
         self.releases = false;
         if let Some(watch) = self.code.watch.as_ref().filter(|watch| self.code.name == "watch" && watch.is_new()) {

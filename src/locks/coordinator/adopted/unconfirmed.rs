@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::proposal::{Proposal, Proposed, Source};
-use super::{Execution, Tried};
+use super::{Execution, Served, Tried, Unserved};
 use crate::adopt::{Consulted, Evaluated, KeyChange, holder_in};
 use crate::coordinator::inspect::Records;
 use crate::lock::{AdoptedRecord, GrantState, KeyState, SafetyBounds};
@@ -20,6 +20,16 @@ use crate::primary::SingleRound;
 pub(super) struct Fallback {
     record: AdoptedRecord,
     evaluated: Evaluated,
+}
+
+/// What a take knows about the holders that have refused its attempts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rivalry {
+    None,
+    /// The holder may be its own client.
+    MetHolder,
+    /// It was another client, or the key has been free since.
+    Lost,
 }
 
 impl Execution<'_> {
@@ -63,11 +73,30 @@ impl Execution<'_> {
 
     /// Notes the record that has won a race, and its ttl. The next read may be too late to find it.
     pub(super) fn note_winner(&mut self, winner: Option<(Bytes, Duration)>) {
-        if let Some((record, left)) = winner
-            && let Some(record) = AdoptedRecord::parse(&record)
-        {
-            self.prepare_fallback(&GrantState::assumed(&record, left, self.coordinator.quorum()));
+        if self.rivalry == Rivalry::None {
+            self.rivalry = Rivalry::MetHolder;
         }
+
+        let Some((record, left)) = winner else { return };
+        let Some(record) = AdoptedRecord::parse(&record) else { return };
+        if self.refusal_by(record.value(), 1).is_some() {
+            self.rivalry = Rivalry::Lost;
+        }
+        self.prepare_fallback(&GrantState::assumed(&record, left, self.coordinator.quorum()));
+    }
+
+    /// Refuses a take that has lost races until its time was up, as a holder that is about to expire would.
+    pub(super) fn refuse_loser(&self, error: Unserved) -> Result<Served, Unserved> {
+        if self.rivalry == Rivalry::Lost
+            && matches!(error, Unserved::Later(_))
+            && !self.client.has_left()
+            && let Ok(Evaluated { change: KeyChange::Take(value, _), .. }) = self.evaluate(None)
+            && let Some(evaluated) = self.refusal_by(&[&value[..], b"?"].concat(), 1)
+        {
+            self.count_refusal();
+            return Ok(Served { evaluated, lock: None });
+        }
+        Err(error)
     }
 
     /// Returns the [`Fallback`], if `state` shows that its grant has ended, and the command is no longer prompt.
