@@ -94,6 +94,15 @@ fn scripts_that_poll_get_as_many_grants_as_set_nx() {
     }
 }
 
+/// With two voters, most races are split, and an entry has only two seconds.
+#[test]
+fn pollers_of_a_hash_lock_get_no_error_without_a_member() {
+    for code in [Code::Hash, Code::Redisson] {
+        let pollers = workers(Client { kind: Kind::Adopted, code, ..POLLER }, 50);
+        assert!(play(&sites(60, [(0, Stop(C, How::Crash, EVER)), pollers])).held() >= 10, "{code:?}");
+    }
+}
+
 #[test]
 fn pollers_that_ask_for_the_holder_get_no_error() {
     let pollers = |size| [workers(Client { kind: Kind::Adopted, code: Code::Curious, ..POLLER }, size)];

@@ -183,7 +183,12 @@ impl World {
         let is_held = |key: &Key| {
             let grants = self.ledger.locks.get(key).into_iter().flat_map(|lock| &lock.held);
             grants.into_iter().any(|it| {
-                self.ledger.grants[*it].is_relied_on(self.now) && self.ledger.request_of(*it).answered < grant.started
+                // A retry that has its owner's earlier place can take a permit between this request's read and its attempt.
+                let holder = self.ledger.request_of(*it);
+                let is_retry =
+                    later.asked < holder.asked && self.best_place(self.ledger.grants[*it].request) < later.asked;
+                let known_at = holder.answered.saturating_add(if is_retry { later.round_trip } else { 0 });
+                self.ledger.grants[*it].is_relied_on(self.now) && known_at < grant.started
             })
         };
         let free_permits = later.client.keys().filter(|key| key.permit.is_some() && !is_held(key)).count();
