@@ -183,11 +183,10 @@ impl World {
         let is_held = |key: &Key| {
             let grants = self.ledger.locks.get(key).into_iter().flat_map(|lock| &lock.held);
             grants.into_iter().any(|it| {
-                // A retry that has its owner's earlier place can take a permit between this request's read and its attempt.
+                // A rival that it cannot know of yet may take a permit between this request's read and its attempt.
                 let holder = self.ledger.request_of(*it);
-                let is_retry =
-                    later.asked < holder.asked && self.best_place(self.ledger.grants[*it].request) < later.asked;
-                let known_at = holder.answered.saturating_add(if is_retry { later.round_trip } else { 0 });
+                let is_unknown = later.asked <= holder.asked + holder.tolerance(later);
+                let known_at = holder.answered.saturating_add(if is_unknown { later.round_trip } else { 0 });
                 self.ledger.grants[*it].is_relied_on(self.now) && known_at < grant.started
             })
         };
