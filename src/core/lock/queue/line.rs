@@ -51,9 +51,11 @@ pub(super) struct Line<E> {
     /// Its waiters that need the lock, and those of them that are not lingering.
     pub(super) users: usize,
     pub(super) present: usize,
-    /// The waiters that linger while the line is [idle](Self::is_idle), and the [event](Context::events) before the last began to.
+    /// The waiters that linger while the line is [idle](Self::is_idle).
     pub(super) lingering: BTreeSet<WaiterId>,
+    /// The last [event](Context::events) before the latest of them was answered.
     pub(super) idle_since: u64,
+    /// Until then, no key is kept free for a lingering `RMLOCK` between its turns.
     pub(super) expects_retries_from: Moment,
     pub(super) vacancy: Vacancy<E>,
     /// Whether a waiter has turned out to need its place for longer than one attempt.
