@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Excuse, Oracle, Reply, Request};
-use crate::clients::Kind;
+use crate::clients::{Ending, Kind};
 use crate::schedule::Ms;
 use crate::world::World;
 
@@ -73,10 +73,14 @@ impl World {
     /// A holder that does not release its lock keeps it until its last record expires.
     fn freed_at(&self, id: usize) -> Ms {
         let grant = &self.ledger.grants[id];
-        grant.ended.unwrap_or_else(|| {
-            let records = grant.keys.iter().flat_map(|key| self.ledger.locks[key].all_records());
-            records.filter(|it| grant.owns(&it.value)).map(|it| it.until).fold(grant.until, Ms::max)
-        })
+        let records = grant.keys.iter().flat_map(|key| self.ledger.locks[key].all_records());
+        let records = records.filter(|it| grant.owns(&it.value));
+
+        // `QUIT` does not release a lock that was taken over, unless its token has been used.
+        let quits = self.ledger.request_of(id).client.ending == Ending::Quit && grant.released.is_none();
+        let is_left = quits && records.clone().any(|it| it.is_from("take_over"));
+        let released = grant.ended.filter(|_| !is_left);
+        released.unwrap_or_else(|| records.map(|it| it.until).fold(grant.ended.unwrap_or(grant.until), Ms::max))
     }
 }
 
