@@ -39,7 +39,7 @@ fn crowd(schedule: &mut Schedule, random: &mut Random) {
     let client = rival(random);
     let kinds = if client.kind == Kind::Shared { vec![Kind::Shared, Kind::Plain] } else { vec![client.kind; 2] };
     let mut habits = waiting(client, random);
-    let arrive = random.pick(&[workers, requests]);
+    let arrive = random.pick::<fn(Client, &Setup, &mut Random) -> Crowd>(&[workers, requests]);
     for (number, kind) in kinds.into_iter().enumerate() {
         let first = 100_000 * (number + 1);
         let half = Client { kind, seed: first as u64, proxy: number, owner: habits.owner.map(|_| first), ..habits };
