@@ -122,10 +122,10 @@ func (c *Client) passOver(index int) {
 
 // ask tries each proxy, and the first again, in case its connection was stale. isInDoubt reports that a request
 // has failed which may have had its effect.
-func (c *Client) ask(ctx context.Context, words ...any) (reply any, isInDoubt bool, err error) {
+func (c *Client) ask(ctx context.Context, claim claim, words ...any) (reply any, isInDoubt bool, err error) {
 	first := int(c.current.Load())
 	for index := first; ; index++ {
-		reply, err = c.at(index).keeping.send(ctx, timeout, func() []any { return words })
+		reply, err = c.at(index).keeping.send(ctx, claim, timeout, func() []any { return words })
 		isInDoubt = isInDoubt || err != nil && !errors.As(err, &unsentError{})
 		if ctx.Err() != nil && err != nil {
 			return nil, isInDoubt, err

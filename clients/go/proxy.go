@@ -17,18 +17,22 @@ import (
 const (
 	logInterval     = 10 * time.Second
 	idleConnections = 4
+	// Further idle connections are kept for this long, so that a busy key does not reconnect for each request.
+	trimDelay   = time.Second
+	maxBypasses = 100
 	// While one connection of a line waits for its replies, the other sends the next batch.
 	connectionsPerLine = 2
 	longestBatch       = 256
 )
 
-// A proxy has the connections to one address. Only a request that waits for a lock has one to itself.
+// A proxy has the connections to one address. Only a contended request has one to itself.
 type proxy struct {
 	closed  context.Context
 	options redis.Options
 	// Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
 	taking, keeping, retrying *line
 	idle                      chan *connection
+	isTrimDue                 atomic.Bool
 	loggedAt                  atomic.Pointer[time.Time]
 }
 
@@ -39,7 +43,7 @@ func newProxy(closed context.Context, options redis.Options) *proxy {
 	options.ReadTimeout = -1
 	options.ContextTimeoutEnabled = true
 	options.PoolSize, options.MinIdleConns = 1, 0
-	p := &proxy{closed: closed, options: options, idle: make(chan *connection, idleConnections)}
+	p := &proxy{closed: closed, options: options, idle: make(chan *connection, maxBypasses)}
 	p.taking, p.keeping, p.retrying = newLine(p), newLine(p), newLine(p)
 	return p
 }
@@ -51,8 +55,8 @@ func (p *proxy) report(err error) {
 	}
 }
 
-// wait sends a request that blocks its connection. The end of ctx closes that, which cancels the wait at the proxy.
-func (p *proxy) wait(ctx context.Context, limit time.Duration, words []any) (any, error) {
+// sendAlone sends a request on a connection of its own. The end of ctx closes that, which cancels a wait at the proxy.
+func (p *proxy) sendAlone(ctx context.Context, limit time.Duration, words []any) (any, error) {
 	var own *connection
 	select {
 	case own = <-p.idle:
@@ -65,12 +69,26 @@ func (p *proxy) wait(ctx context.Context, limit time.Duration, words []any) (any
 	if own.send([]*call{request}); stop() && request.err == nil {
 		select {
 		case p.idle <- own:
+			if len(p.idle) > idleConnections && !p.isTrimDue.Swap(true) {
+				time.AfterFunc(trimDelay, p.trim)
+			}
 			return request.reply, nil
 		default:
 		}
 	}
 	own.close()
 	return request.reply, request.err
+}
+
+func (p *proxy) trim() {
+	p.isTrimDue.Store(false)
+	for len(p.idle) > idleConnections {
+		select {
+		case surplus := <-p.idle:
+			surplus.close()
+		default:
+		}
+	}
 }
 
 // An unsentError means that the proxy could not be reached, so the request has had no effect.
@@ -166,24 +184,46 @@ func newCall(ctx context.Context, limit time.Duration, words func() []any) *call
 	return &call{ctx: ctx, limit: limit, words: words, done: make(chan struct{})}
 }
 
-// A line sends the requests of any number of goroutines in batches, over a fixed number of connections.
-type line struct {
-	proxy   *proxy
-	mutex   sync.Mutex
-	queue   []*call
-	senders int
-	idle    []*connection
+// A claim has the keys of a command, and its owner or token.
+type claim struct {
+	keys   []string
+	holder any
 }
 
-func newLine(p *proxy) *line { return &line{proxy: p} }
+// A line sends the requests of any number of goroutines in batches, over a fixed number of connections.
+//
+// The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
+// in flight, a command bypasses the line on a connection of its own.
+type line struct {
+	proxy    *proxy
+	mutex    sync.Mutex
+	queue    []*call
+	senders  int
+	idle     []*connection
+	holders  map[string]any
+	bypasses atomic.Int64
+}
+
+func newLine(p *proxy) *line { return &line{proxy: p, holders: map[string]any{}} }
 
 // send returns the reply. If ctx ends first, the request may still be sent.
-func (l *line) send(ctx context.Context, limit time.Duration, words func() []any) (any, error) {
+func (l *line) send(ctx context.Context, c claim, limit time.Duration, words func() []any) (any, error) {
 	if l.proxy.closed.Err() != nil {
 		return nil, unsentError{redis.ErrClosed}
 	}
-	request := newCall(ctx, limit, words)
 	l.mutex.Lock()
+	if l.hasRival(c) && l.bypasses.Load() < maxBypasses {
+		l.bypasses.Add(1)
+		defer l.bypasses.Add(-1)
+		l.mutex.Unlock()
+		return l.proxy.sendAlone(ctx, limit, words())
+	}
+
+	for _, key := range c.keys {
+		l.holders[key] = c.holder
+	}
+	defer l.forget(c)
+	request := newCall(ctx, limit, words)
 	l.queue = append(l.queue, request)
 	if l.senders < connectionsPerLine {
 		l.senders++
@@ -195,6 +235,24 @@ func (l *line) send(ctx context.Context, limit time.Duration, words func() []any
 		return request.reply, request.err
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
+	}
+}
+
+// hasRival needs the mutex.
+func (l *line) hasRival(c claim) bool {
+	return slices.ContainsFunc(c.keys, func(key string) bool {
+		holder, isInFlight := l.holders[key]
+		return isInFlight && holder != c.holder
+	})
+}
+
+func (l *line) forget(c claim) {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	for _, key := range c.keys {
+		if l.holders[key] == c.holder {
+			delete(l.holders, key)
+		}
 	}
 }
 

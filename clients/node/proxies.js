@@ -1,16 +1,20 @@
-// The connections to all proxies. Only a request that waits for a lock has one to itself.
+// The connections to all proxies. Only a contended request has one to itself.
 'use strict';
 const { setMaxListeners } = require('node:events');
 const { setTimeout: sleep } = require('node:timers/promises');
 const { Line, Unsent } = require('./line.js');
 
 /** @typedef {import('./line.js').Words} Words */
+/** @typedef {{ keys: string[], holder: string }} Claim The keys of a command, and its owner or token. */
 
 /** Milliseconds after which a proxy counts as silent. */
 const TIMEOUT = 2_000;
 const RETRY_DELAY = 100;
 const LOG_INTERVAL = 10_000;
 const IDLE_CONNECTIONS = 4;
+/** Further idle connections are kept for this long, so that a busy key does not reconnect for each request. */
+const TRIM_DELAY = 1_000;
+const MAX_BYPASSES = 100;
 const LONGEST_TIMER = 2 ** 31 - 1;
 
 const now = () => performance.now();
@@ -77,9 +81,74 @@ function before(work, deadline, expire) {
   });
 }
 
+/**
+ * A shared connection.
+ *
+ * The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
+ * in flight, a command bypasses the lane on a connection of its own.
+ */
+class Lane {
+  /** @type {Map<string, string>} */
+  #holders = new Map();
+  /** @type {Set<Line>} */
+  #bypasses = new Set();
+  #line;
+  #proxy;
+
+  /** @param {Proxy} proxy */
+  constructor(proxy) {
+    this.#proxy = proxy;
+    this.#line = proxy.borrow();
+  }
+
+  /**
+   * @param {Claim} claim
+   * @returns {Pick<Line, 'send'>}
+   */
+  lineFor(claim) {
+    return { send: (limit, words) => this.#send(claim, limit, words) };
+  }
+
+  /** @param {Error} error */
+  close(error) {
+    for (const line of [this.#line, ...this.#bypasses]) line.close(error);
+  }
+
+  /** @type {(claim: Claim, limit: number, words: () => Words) => Promise<any>} */
+  async #send({ keys, holder }, limit, words) {
+    const names = keys.map(String);
+    const hasRival = names.some((name) => (this.#holders.get(name) ?? holder) !== holder);
+    if (hasRival && this.#bypasses.size < MAX_BYPASSES) return this.#bypass(limit, words);
+
+    for (const name of names) this.#holders.set(name, holder);
+    try {
+      return await this.#line.send(limit, words);
+    } finally {
+      for (const name of names) if (this.#holders.get(name) === holder) this.#holders.delete(name);
+    }
+  }
+
+  /** @type {Line['send']} */
+  async #bypass(limit, words) {
+    const line = this.#proxy.borrow();
+    this.#bypasses.add(line);
+    try {
+      const reply = await line.send(limit, words);
+      this.#proxy.giveBack(line);
+      return reply;
+    } catch (error) {
+      line.close();
+      throw error;
+    } finally {
+      this.#bypasses.delete(line);
+    }
+  }
+}
+
 class Proxy {
   /** @type {Line[]} */
   #idle = [];
+  #isTrimDue = false;
   #loggedAt = -Infinity;
   #line;
 
@@ -92,9 +161,9 @@ class Proxy {
     this.name = url.replace(/^.*(@|:\/\/)|\?.*$/g, '');
     this.#line = () => new Line(url, options);
     // Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
-    this.taking = this.#line();
-    this.keeping = this.#line();
-    this.retrying = this.#line();
+    this.taking = new Lane(this);
+    this.keeping = new Lane(this);
+    this.retrying = new Lane(this);
   }
 
   /** Lends a connection to one request. */
@@ -104,7 +173,14 @@ class Proxy {
 
   /** @param {Line} line */
   giveBack(line) {
-    if (this.#idle.push(line) > IDLE_CONNECTIONS) this.#idle.shift()?.close();
+    if (this.#idle.push(line) <= IDLE_CONNECTIONS || this.#isTrimDue) return;
+    this.#isTrimDue = true;
+    setTimeout(() => this.#trim(), TRIM_DELAY).unref();
+  }
+
+  #trim() {
+    this.#isTrimDue = false;
+    while (this.#idle.length > IDLE_CONNECTIONS) this.#idle.shift()?.close();
   }
 
   /** @param {any} error */
@@ -152,7 +228,7 @@ class Proxies {
   /**
    * Sends a command on a line to the proxy `index`. Rejects with an Unsent or an error.
    * @param {number} index
-   * @param {Line} line
+   * @param {Pick<Line, 'send'>} line
    * @param {number} limit
    * @param {() => Words} words
    * @param {AbortSignal} [cancelled] Tells a failure from a line that the caller has closed.
@@ -172,12 +248,13 @@ class Proxies {
   /**
    * Tries each proxy, and the first again, in case its connection was stale.
    * @param {Words} words
+   * @param {Claim} [claim]
    * @param {() => void} [onDoubt] Is called after each failure of a request that may have had its effect.
    */
-  async ask(words, onDoubt) {
+  async ask(words, claim = { keys: [], holder: '' }, onDoubt) {
     for (let first = this.current, index = first; ; index++) {
       try {
-        return await this.send(index, this.at(index).keeping, TIMEOUT, () => words);
+        return await this.send(index, this.at(index).keeping.lineFor(claim), TIMEOUT, () => words);
       } catch (error) {
         if (!(error instanceof Unsent)) onDoubt?.();
         if (!isTransient(causeOf(error)) || index === first + this.count) throw causeOf(error);

@@ -65,10 +65,11 @@ class Request {
  * @param {string} token
  */
 async function release(proxies, request, token) {
+  const claim = { keys: request.keys, holder: token };
   let isRepeat = false;
   for (let giveUp = now() + request.ttl, failures = 0; now() < giveUp && !proxies.closed.aborted; failures++) {
     try {
-      const count = Number(await proxies.ask(request.command('UNLOCK', token), () => (isRepeat = true)));
+      const count = Number(await proxies.ask(request.command('UNLOCK', token), claim, () => (isRepeat = true)));
       return { count, isRepeat };
     } catch (error) {
       if (!isTransient(error)) break;
@@ -208,21 +209,22 @@ class Acquisition {
    */
   async #send(owner, wait) {
     const [proxies, request, index, sent] = [this.#proxies, this.#request, this.#first + this.#failures, now()];
-    const line = wait > 0 ? proxies.at(index).borrow() : proxies.at(index).taking;
+    const own = wait > 0 ? proxies.at(index).borrow() : undefined;
+    const line = own ?? proxies.at(index).taking.lineFor({ keys: request.keys, holder: owner });
     const words = request.command('LOCK', request.ttl, 'OWNER', owner, ...(wait > 0 ? ['WAIT', wait] : []), ...request.mode);
     // Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
     const decision = wait > 0 || this.#hasTriedAll() ? LONGEST_DECISION : 0;
     const limit = Math.max(wait, 0) + decision + TIMEOUT * proxies.backoff(this.#failures);
     // Only a closed connection ends a wait. A read lock cannot be taken back, so its short wait runs out.
     const ending = request.isShared ? proxies.closed : this.#cancelled.signal;
-    const close = () => line.close();
-    if (wait > 0) ending.addEventListener('abort', close);
+    const close = () => own?.close();
+    if (own) ending.addEventListener('abort', close);
     try {
       const reply = await proxies.send(index, line, limit, () => words, this.#cancelled.signal);
-      if (wait > 0) proxies.at(index).giveBack(line);
+      if (own) proxies.at(index).giveBack(own);
       return reply && { owner, token: reply[0], until: sent + Number(reply[1]), fence: reply[2] && Number(reply[2]) };
     } catch (error) {
-      if (wait > 0) close();
+      close();
       const isSettled = error instanceof Unsent || /** @type {Error} */ (error).name === 'ReplyError';
       if (!isSettled) this.#disown(owner);
       throw causeOf(error);

@@ -122,7 +122,8 @@ class Term {
   async #extend(index, isQuick) {
     const [proxies, sent] = [this.#proxies, now()];
     const left = () => Math.max(0, Math.floor(this.#until - now()));
-    const line = isQuick ? proxies.at(index).keeping : proxies.at(index).retrying;
+    const lane = isQuick ? proxies.at(index).keeping : proxies.at(index).retrying;
+    const line = lane.lineFor({ keys: this.#request.keys, holder: this.#token });
     const limit = TIMEOUT + (isQuick ? 0 : left());
     const words = this.#request.command('EXTEND', this.#token, this.#request.ttl);
     const reclaiming = () => [...words, 'WITHIN', isQuick ? Math.min(left(), QUICK_RENEWAL) : left()];

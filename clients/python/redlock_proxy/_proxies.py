@@ -1,4 +1,4 @@
-"""The connections to all proxies. Only a request that waits for a lock has one to itself."""
+"""The connections to all proxies. Only a contended request has one to itself."""
 
 import asyncio
 import contextlib
@@ -6,8 +6,8 @@ import contextvars
 import logging
 import os
 import random
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from typing import Any, NamedTuple
 
 import redis
 from redis.asyncio import ConnectionPool
@@ -26,6 +26,9 @@ TIMEOUT = 2.0
 RETRY_DELAY = 0.1
 LOG_INTERVAL = 10.0
 IDLE_CONNECTIONS = 4
+TRIM_DELAY = 1.0
+"""Seconds for which further idle connections are kept, so that a busy key does not reconnect for each request."""
+MAX_BYPASSES = 100
 
 log = logging.getLogger("redlock_proxy")
 
@@ -37,6 +40,51 @@ def is_transient(error: redis.RedisError) -> bool:
     return not isinstance(error, AuthenticationError | redis.DataError)
 
 
+class Claim(NamedTuple):
+    """The keys of a command, and its owner or token."""
+
+    keys: tuple[str, ...]
+    holder: str
+
+
+NO_CLAIM = Claim((), "")
+
+
+class Lane:
+    """A shared connection.
+
+    The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys
+    is in flight, a command bypasses the lane on a connection of its own.
+    """
+
+    def __init__(self, proxy: "Proxy") -> None:
+        self._proxy = proxy
+        self._line = Line(proxy.connect)
+        self._holders: dict[str, str] = {}
+        self._bypasses = 0
+
+    @contextlib.contextmanager
+    def line_for(self, claim: Claim) -> Iterator[Line]:
+        keys = [str(key) for key in claim.keys]
+        has_rival = any(self._holders.get(key, claim.holder) != claim.holder for key in keys)
+        if has_rival and self._bypasses < MAX_BYPASSES:
+            self._bypasses += 1
+            try:
+                with self._proxy.own_line(self._proxy.connect) as line:
+                    yield line
+            finally:
+                self._bypasses -= 1
+            return
+
+        self._holders.update(dict.fromkeys(keys, claim.holder))
+        try:
+            yield self._line
+        finally:
+            for key in keys:
+                if self._holders.get(key) == claim.holder:
+                    del self._holders[key]
+
+
 class Proxy:
     def __init__(self, url: str, options: dict[str, Any]) -> None:
         fixed = {"protocol": 2, "decode_responses": True, "retry": Retry(NoBackoff(), 0), "socket_timeout": None}
@@ -46,22 +94,29 @@ class Proxy:
         self._tls: Any = None
         self._logged_at = now() - LOG_INTERVAL
         # Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
-        self.taking, self.keeping, self.retrying = (Line(self._connect) for _ in range(3))
+        self.taking, self.keeping, self.retrying = (Lane(self) for _ in range(3))
         self._idle: list[Line] = []
+        self._is_trim_due = False
         # A crowd of waiters must not keep the loop busy with handshakes.
         self._handshakes = asyncio.Semaphore(4)
 
     @contextlib.contextmanager
-    def own_line(self) -> Iterator[Line]:
+    def own_line(self, connect: Callable[[], Awaitable[AbstractConnection]]) -> Iterator[Line]:
         """Lends a connection to one request, and closes it unless that succeeds."""
-        line = self._idle.pop() if self._idle else Line(self._connect_in_turn)
+        line = self._idle.pop() if self._idle else Line(connect)
         try:
             yield line
             self._idle.insert(0, line)
         except BaseException:
             line.close()
             raise
-        if len(self._idle) > IDLE_CONNECTIONS:
+        if len(self._idle) > IDLE_CONNECTIONS and not self._is_trim_due:
+            self._is_trim_due = True
+            asyncio.get_running_loop().call_later(TRIM_DELAY, self._trim, context=contextvars.Context())
+
+    def _trim(self) -> None:
+        self._is_trim_due = False
+        while len(self._idle) > IDLE_CONNECTIONS:
             self._idle.pop().close()
 
     def report(self, error: redis.RedisError) -> None:
@@ -69,11 +124,11 @@ class Proxy:
             self._logged_at = now()
             log.warning("a request to the proxy at %s has failed, and is retried: %s", self.name, error)
 
-    async def _connect_in_turn(self) -> AbstractConnection:
+    async def connect_in_turn(self) -> AbstractConnection:
         async with self._handshakes:
-            return await self._connect()
+            return await self.connect()
 
-    async def _connect(self) -> AbstractConnection:
+    async def connect(self) -> AbstractConnection:
         connection: Any = self._factory.make_connection()  # type: ignore[no-untyped-call]
         # Loading the certificates costs far more than a handshake. They are read again after a failure.
         if hasattr(connection, "ssl_context"):
@@ -114,7 +169,7 @@ class Proxies:
         self.current = index % self.count
         return reply
 
-    async def ask(self, *words: str | int, on_doubt: Callable[[], None] = lambda: None) -> Any:
+    async def ask(self, *words: str | int, claim: Claim = NO_CLAIM, on_doubt: Callable[[], None] = lambda: None) -> Any:
         """Tries each proxy, and the first again, in case its connection was stale.
 
         Calls `on_doubt` after each failure of a request that may have had its effect.
@@ -122,7 +177,8 @@ class Proxies:
         first = self.current
         for index in range(first, first + self.count + 1):
             try:
-                return await self.send(index, self[index].keeping, TIMEOUT, lambda: words)
+                with self[index].keeping.line_for(claim) as line:
+                    return await self.send(index, line, TIMEOUT, lambda: words)
             except Unsent as unsent:
                 error = unsent.error
             except redis.RedisError as failed:

@@ -1,7 +1,6 @@
 """Getting a lock from the proxies, and giving it back."""
 
 import asyncio
-import contextlib
 import itertools
 import math
 import secrets
@@ -13,7 +12,7 @@ from redis import TimeoutError as RedisTimeoutError
 
 from ._clock import now
 from ._line import Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient
+from ._proxies import RETRY_DELAY, TIMEOUT, Claim, Proxies, is_transient
 
 LONGEST_WAIT = 10.0
 LONGEST_SHARED_WAIT = 1.0
@@ -68,6 +67,7 @@ class Released:
 async def release(proxies: Proxies, request: Request, token: str) -> Released:
     """Tries until the lock has expired."""
     give_up = now() + request.ttl
+    claim = Claim(request.keys, token)
     released = Released()
 
     def on_doubt() -> None:
@@ -75,7 +75,7 @@ async def release(proxies: Proxies, request: Request, token: str) -> Released:
 
     for failures in itertools.count():
         try:
-            released.count = await proxies.ask(*request.command("UNLOCK", token), on_doubt=on_doubt)
+            released.count = await proxies.ask(*request.command("UNLOCK", token), claim=claim, on_doubt=on_doubt)
             break
         except RedisError as error:
             if not is_transient(error) or now() >= give_up:
@@ -180,8 +180,10 @@ class Acquisition:
         # Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
         if wait or self._has_tried_all():
             limit += LONGEST_DECISION
+        proxy = proxies[index]
+        claim = Claim(self._request.keys, owner)
         try:
-            with proxies[index].own_line() if wait else contextlib.nullcontext(proxies[index].taking) as line:
+            with proxy.own_line(proxy.connect_in_turn) if wait else proxy.taking.line_for(claim) as line:
                 reply: Any = await proxies.send(index, line, limit, lambda: words)
         except Unsent as unsent:
             raise unsent.error from None

@@ -8,8 +8,8 @@ import os
 import redis
 
 from ._clock import now
-from ._line import Line, Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient, log
+from ._line import Unsent, Words
+from ._proxies import RETRY_DELAY, TIMEOUT, Claim, Lane, Proxies, is_transient, log
 from ._request import Acquisition, Request, release
 from ._threads import DONE, Outcome
 
@@ -169,24 +169,24 @@ class Term:
     async def _renew(self) -> None:
         """Asks one proxy after another, without giving up on a slow one, until the lock is renewed or lost."""
         proxies, first = self._proxies, self._proxies.current
-        attempts: dict[asyncio.Task[bool], Line] = {}
+        attempts: dict[asyncio.Task[bool], Lane] = {}
         try:
             for index in itertools.count(first):
                 is_quick = index == first or proxies[index].retrying in attempts.values()
-                line = proxies[index].keeping if is_quick else proxies[index].retrying
-                attempts[asyncio.create_task(self._extend(index, line, is_quick))] = line
+                lane = proxies[index].keeping if is_quick else proxies[index].retrying
+                attempts[asyncio.create_task(self._extend(index, lane, is_quick))] = lane
                 patience = min(self._request.ttl / 10, self._until - now())
                 done, _ = await asyncio.wait(attempts, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
                 if not self.held or any(attempt.result() for attempt in done):
                     return
                 if not done and not self._last_error:
                     self._last_error = redis.TimeoutError(f"no reply from the proxy at {proxies[index].name}")
-                attempts = {attempt: line for attempt, line in attempts.items() if attempt not in done}
+                attempts = {attempt: lane for attempt, lane in attempts.items() if attempt not in done}
         finally:
             for attempt in attempts:
                 attempt.cancel()
 
-    async def _extend(self, index: int, line: Line, is_quick: bool) -> bool:
+    async def _extend(self, index: int, lane: Lane, is_quick: bool) -> bool:
         sent = now()
         command = self._request.command("EXTEND", self._token, self._request.ttl_ms)
 
@@ -196,13 +196,14 @@ class Term:
 
         limit = TIMEOUT + (0 if is_quick else self._until - sent)
         try:
-            try:
-                validity = await self._proxies.send(index, line, limit, within)
-            except redis.ResponseError as error:
-                if is_transient(error):
-                    raise
-                # A proxy of version 0.4 lacks WITHIN.
-                validity = await self._proxies.send(index, line, limit, lambda: command)
+            with lane.line_for(Claim(self._request.keys, self._token)) as line:
+                try:
+                    validity = await self._proxies.send(index, line, limit, within)
+                except redis.ResponseError as error:
+                    if is_transient(error):
+                        raise
+                    # A proxy of version 0.4 lacks WITHIN.
+                    validity = await self._proxies.send(index, line, limit, lambda: command)
         except (Unsent, redis.RedisError) as error:
             self._last_error = error.error if isinstance(error, Unsent) else error
             await asyncio.sleep(RETRY_DELAY)

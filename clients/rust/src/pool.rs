@@ -1,14 +1,19 @@
 //! The connections that all locks of a client share.
 //!
 //! Replies come in order, so each proxy has three *lanes*: renewals queue neither behind new locks, nor behind the
-//! retries that wait for late votes. Only a request with `WAIT` has a connection to itself.
+//! retries that wait for late votes. A request with `WAIT` has a connection to itself.
+//!
+//! The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
+//! in flight, a command *bypasses* its lane, on a connection of its own too.
 
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use redis::{Cmd, Value};
 use tokio::sync::OnceCell;
+use tokio::task::JoinHandle;
 
 use crate::Error;
 use crate::connection::{Connection, Endpoint};
@@ -18,8 +23,11 @@ use crate::protocol::{Call, Command, Moment, RequestError, Rotation, Session, Tr
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 /// For how long a renewal may delay the others in its lane.
 const QUICK_RENEWAL: Duration = Duration::from_millis(500);
-/// The number of connections to a proxy that are kept for later waits.
+/// The number of connections to a proxy that are kept for later waits and bypasses.
 const IDLE_CONNECTIONS: usize = 4;
+/// Further idle connections are kept for this long, so that a busy key does not reconnect for each request.
+const TRIM_DELAY: Duration = Duration::from_secs(1);
+const MAX_BYPASSES: usize = 100;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool {
@@ -95,7 +103,8 @@ struct Proxy {
     taking: Lane,
     keeping: Lane,
     retrying: Lane,
-    idle: Mutex<Vec<Connection>>,
+    idle: Arc<Mutex<Vec<Connection>>>,
+    trim: Mutex<Option<JoinHandle<()>>>,
     next_log: Mutex<Moment>,
 }
 
@@ -106,7 +115,8 @@ impl Proxy {
             taking: Lane::default(),
             keeping: Lane::default(),
             retrying: Lane::default(),
-            idle: Mutex::default(),
+            idle: Arc::default(),
+            trim: Mutex::default(),
             next_log: Mutex::new(Moment::now()),
         }
     }
@@ -115,11 +125,11 @@ impl Proxy {
         let Call { command, timeout, .. } = call;
         let encode = || command.encode();
         match command {
-            Command::Lock { wait: Duration::ZERO, .. } => self.taking.send(&self.endpoint, encode, timeout).await,
+            Command::Lock { wait: Duration::ZERO, .. } => self.send_in(&self.taking, command, encode, timeout).await,
             // Boxing the rare path keeps the task of every lock small.
-            Command::Lock { .. } => Box::pin(self.wait(command, timeout)).await,
+            Command::Lock { .. } => Box::pin(self.send_alone(encode, timeout)).await,
             Command::Extend { .. } if call.awaits_late_votes => {
-                self.retrying.send(&self.endpoint, encode, timeout).await
+                self.send_in(&self.retrying, command, encode, timeout).await
             }
             Command::Extend { lock, token, ttl, within } => {
                 // Further hedges would only queue behind this one, which fails soon enough.
@@ -130,16 +140,31 @@ impl Proxy {
                     let within = within.map(|end| end.min(Moment::now().after(QUICK_RENEWAL)));
                     Command::Extend { lock, token, ttl, within }.encode()
                 };
-                self.keeping.send(&self.endpoint, shortened, timeout.min(TIMEOUT)).await
+                self.send_in(&self.keeping, command, shortened, timeout.min(TIMEOUT)).await
             }
             Command::Unlock { .. } | Command::Inspect { .. } => {
-                self.keeping.send(&self.endpoint, encode, timeout).await
+                self.send_in(&self.keeping, command, encode, timeout).await
             }
         }
     }
 
-    /// Sends a request that blocks its connection. Cancelling it closes that, and so leaves the queue.
-    async fn wait(&self, command: Command<'_>, timeout: Duration) -> Result<Value, RequestError> {
+    async fn send_in(
+        &self,
+        lane: &Lane,
+        command: Command<'_>,
+        encode: impl FnOnce() -> Cmd,
+        timeout: Duration,
+    ) -> Result<Value, RequestError> {
+        let claim = Claim::new(&lane.claims, command);
+        if claim.is_bypass {
+            Box::pin(self.send_alone(encode, timeout)).await
+        } else {
+            lane.send(&self.endpoint, encode, timeout).await
+        }
+    }
+
+    /// Sends a request on a connection of its own. Cancelling it closes that, and so leaves the queue.
+    async fn send_alone(&self, encode: impl FnOnce() -> Cmd, timeout: Duration) -> Result<Value, RequestError> {
         let idle = std::iter::from_fn(|| lock(&self.idle).pop()).find(Connection::is_usable);
         let connection = match idle {
             Some(connection) => connection,
@@ -147,12 +172,25 @@ impl Proxy {
         };
 
         // After an error, the proxy may be about to close the connection.
-        let reply = connection.send(|| command.encode(), timeout).await?;
-        let mut idle = lock(&self.idle);
-        if idle.len() < IDLE_CONNECTIONS {
-            idle.push(connection);
-        }
+        let reply = connection.send(encode, timeout).await?;
+        self.give_back(connection);
         Ok(reply)
+    }
+
+    fn give_back(&self, connection: Connection) {
+        let mut idle = lock(&self.idle);
+        idle.push(connection);
+
+        let mut trim = lock(&self.trim);
+        if idle.len() > IDLE_CONNECTIONS && trim.as_ref().is_none_or(JoinHandle::is_finished) {
+            let idle = Arc::downgrade(&self.idle);
+            *trim = Some(tokio::spawn(async move {
+                tokio::time::sleep(TRIM_DELAY).await;
+                if let Some(idle) = idle.upgrade() {
+                    lock(&idle).truncate(IDLE_CONNECTIONS);
+                }
+            }));
+        }
     }
 
     fn log(&self, error: &RequestError) {
@@ -167,7 +205,10 @@ impl Proxy {
 
 /// A shared connection, which is replaced when it fails.
 #[derive(Default)]
-struct Lane(Mutex<Arc<Dial>>);
+struct Lane {
+    dial: Mutex<Arc<Dial>>,
+    claims: Mutex<Claims>,
+}
 
 /// One attempt to connect. All requests that wait for it share its outcome, and none queues for a dial of its own.
 type Dial = OnceCell<Result<Connection, RequestError>>;
@@ -190,11 +231,62 @@ impl Lane {
 
     /// Returns the current dial, after replacing one that has failed.
     fn current(&self) -> Arc<Dial> {
-        let mut dial = lock(&self.0);
+        let mut dial = lock(&self.dial);
         if dial.get().is_some_and(|outcome| !outcome.as_ref().is_ok_and(Connection::is_usable)) {
             *dial = Arc::default();
         }
         Arc::clone(&dial)
+    }
+}
+
+#[derive(Default)]
+struct Claims {
+    /// For each key in flight in the lane, the owner or token of its latest command.
+    holders: HashMap<String, String>,
+    bypasses: usize,
+}
+
+/// Counts a command as in flight, until it is dropped.
+struct Claim<'a> {
+    claims: &'a Mutex<Claims>,
+    keys: &'a [String],
+    holder: &'a str,
+    is_bypass: bool,
+}
+
+impl<'a> Claim<'a> {
+    fn new(claims: &'a Mutex<Claims>, command: Command<'a>) -> Self {
+        let (keys, holder) = match command {
+            Command::Lock { lock, owner, .. } => (&*lock.keys, owner),
+            Command::Extend { lock, token, .. } | Command::Unlock { lock, token } => (&*lock.keys, token),
+            Command::Inspect { .. } => (&[][..], ""),
+        };
+
+        let mut all = lock(claims);
+        let has_rival = keys.iter().any(|key| all.holders.get(key).is_some_and(|other| other != holder));
+        let is_bypass = has_rival && all.bypasses < MAX_BYPASSES;
+        if is_bypass {
+            all.bypasses += 1;
+        } else {
+            all.holders.extend(keys.iter().map(|key| (key.clone(), holder.to_owned())));
+        }
+        Self { claims, keys, holder, is_bypass }
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let mut all = lock(self.claims);
+        if self.is_bypass {
+            all.bypasses -= 1;
+            return;
+        }
+
+        for key in self.keys {
+            if all.holders.get(key).is_some_and(|latest| latest == self.holder) {
+                all.holders.remove(key);
+            }
+        }
     }
 }
 

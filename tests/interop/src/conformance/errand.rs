@@ -23,6 +23,7 @@ const REFUSED: [&str; 2] = ["refused", "connect call failed"];
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Errand {
     ManyLocks,
+    BusyKey,
     Cancellations,
     CancelledWait,
     ReleaseDuringRestart,
@@ -31,8 +32,9 @@ pub(crate) enum Errand {
     Causes,
 }
 
-pub(crate) const ERRANDS: [Errand; 7] = [
+pub(crate) const ERRANDS: [Errand; 8] = [
     Errand::ManyLocks,
+    Errand::BusyKey,
     Errand::Cancellations,
     Errand::CancelledWait,
     Errand::ReleaseDuringRestart,
@@ -65,6 +67,7 @@ pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str
     for errand in ERRANDS {
         let outcome = match errand {
             Errand::ManyLocks => scene.many_locks().await,
+            Errand::BusyKey => scene.busy_key().await,
             Errand::Cancellations => scene.cancellations().await,
             Errand::CancelledWait => scene.cancelled_wait().await,
             Errand::ReleaseDuringRestart => scene.release_during_restart().await,
@@ -124,6 +127,48 @@ impl Scene<'_> {
             ..25 => self.are_free("many:*").await,
             count => Err(format!("{count} connections")),
         }
+    }
+
+    /// Readers of one key take, release and renew on separate connections, since one would run their commands in turn.
+    async fn busy_key(&self) -> Result<(), String> {
+        let front = Relay::start(self.proxy.address());
+        let mut driver =
+            Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", front.address()))]);
+        let jobs: Vec<_> = (0..12).map(|number| number.to_string()).collect();
+        let hold_replies = || {
+            front.set(Direction::ToClient, Fault::Hold);
+            front.connections()
+        };
+        let are_separate = async |commands: &str, before: Vec<_>| {
+            let active = || front.connections().iter().filter(|it| it.is_open && !before.contains(*it)).count();
+            until(TIMEOUT, &format!("the {commands} are concurrent"), async || active() >= jobs.len()).await?;
+            front.heal();
+            Ok::<_, String>(())
+        };
+
+        let before = hold_replies();
+        for job in &jobs {
+            driver.take(job, "busy", LONG, "shared", LONG).await;
+        }
+        are_separate("takes", before).await?;
+        for job in &jobs {
+            driver.expect(job, &["held"]).await?;
+        }
+
+        let before = hold_replies();
+        for job in &jobs {
+            driver.say(&format!("give {job}")).await;
+        }
+        are_separate("releases", before).await?;
+        for job in &jobs {
+            driver.expect(job, &["released"]).await?;
+            driver.take(job, "busy", LONGEST_WAIT, "shared", LONG).await;
+        }
+
+        for job in &jobs {
+            driver.expect(job, &["held"]).await?;
+        }
+        are_separate("renewals", hold_replies()).await
     }
 
     /// Jobs contend for a few locks, and give up at generated moments, while replies are on their way.

@@ -11,6 +11,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeoutException;
+import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 import redlock.proxy.RequestException.Kind;
 
@@ -117,10 +118,11 @@ final class Acquisition {
   private Reply attempt() throws InterruptedException, RequestException {
     long waitNanos = isWaiting ? Math.min(Time.until(deadline), maxWaitNanos) : 0;
     Command command = Command.lock(request, owner, waitNanos);
+    var claim = new Claim(request.keys, owner);
     CompletableFuture<Reply> reply =
         waitNanos == 0
-            ? proxies.send(proxy, Lane.TAKING, () -> command, replyTimeoutNanos(0))
-            : proxies.await(proxy, () -> command, replyTimeoutNanos(waitNanos));
+            ? proxies.send(proxy, Lane.TAKING, claim, () -> command, replyTimeoutNanos(0))
+            : proxies.sendAlone(proxy, () -> command, replyTimeoutNanos(waitNanos));
 
     try {
       if (waitNanos > 0) {

@@ -11,6 +11,7 @@ import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.IntFunction;
 import java.util.function.Supplier;
+import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 import redlock.proxy.RequestException.Kind;
 
@@ -64,8 +65,9 @@ final class Cleanup {
         reply ->
             reply.isNull() ? done : unlock(proxy, request, reply.token()).thenCompose(onRelease);
 
+    var claim = new Claim(request.keys, orphan);
     return proxies
-        .send(proxy, Lane.TAKING, () -> Command.lock(request, orphan, 0), timeoutNanos)
+        .send(proxy, Lane.TAKING, claim, () -> Command.lock(request, orphan, 0), timeoutNanos)
         .thenCompose(onTakeOver);
   }
 
@@ -102,7 +104,8 @@ final class Cleanup {
   }
 
   private CompletableFuture<Reply> unlock(int proxy, LockRequest request, String token) {
+    var claim = new Claim(request.keys, token);
     return proxies.send(
-        proxy, Lane.KEEPING, () -> Command.unlock(request, token), Proxies.TIMEOUT_NANOS);
+        proxy, Lane.KEEPING, claim, () -> Command.unlock(request, token), Proxies.TIMEOUT_NANOS);
   }
 }

@@ -9,6 +9,7 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
+import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 
 /**
@@ -206,7 +207,8 @@ final class Lease {
         };
     long timeoutNanos = Proxies.TIMEOUT_NANOS + (isQuick ? 0 : longestNanos);
 
-    var pending = proxies.send(attempt.proxy, attempt.lane, command, timeoutNanos);
+    var claim = new Claim(request.keys, token);
+    var pending = proxies.send(attempt.proxy, attempt.lane, claim, command, timeoutNanos);
     attempt.round.done.thenRun(() -> pending.cancel(false));
     pending.whenComplete(
         (reply, error) -> {

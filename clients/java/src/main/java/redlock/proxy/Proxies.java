@@ -10,6 +10,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.IntFunction;
 import java.util.function.Supplier;
+import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 
 /**
@@ -52,13 +53,13 @@ final class Proxies {
   }
 
   CompletableFuture<Reply> send(
-      int index, Lane lane, Supplier<Command> command, long timeoutNanos) {
-    return observe(index, at(index).lane(lane, timeoutNanos).send(command, timeoutNanos));
+      int index, Lane lane, Claim claim, Supplier<Command> command, long timeoutNanos) {
+    return observe(index, at(index).send(lane, claim, command, timeoutNanos));
   }
 
-  /** See {@link Proxy#await}. */
-  CompletableFuture<Reply> await(int index, Supplier<Command> command, long timeoutNanos) {
-    return observe(index, at(index).await(command, timeoutNanos));
+  /** See {@link Proxy#sendAlone}. */
+  CompletableFuture<Reply> sendAlone(int index, Supplier<Command> command, long timeoutNanos) {
+    return observe(index, at(index).sendAlone(command, timeoutNanos));
   }
 
   /**

@@ -7,14 +7,19 @@ import java.lang.System.Logger.Level;
 import java.util.EnumMap;
 import java.util.Map;
 import java.util.Queue;
-import java.util.concurrent.ArrayBlockingQueue;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Supplier;
+import redlock.proxy.Claims.Claim;
 
-/** The connections to one proxy. Only a request that waits for a lock has one to itself. */
+/** The connections to one proxy. Only a contended request has one to itself. */
 final class Proxy {
   private static final int IDLE_CONNECTIONS = 4;
+  /** Further idle connections are kept for this long, or a busy key would keep reconnecting. */
+  private static final long TRIM_DELAY_NANOS = SECONDS.toNanos(1);
+
   private static final long LOG_INTERVAL_NANOS = SECONDS.toNanos(10);
 
   /** Replies come in order, so requests that may be slow are kept apart from urgent ones. */
@@ -31,13 +36,29 @@ final class Proxy {
   private final RedisURI uri;
   private final String address;
   private final Map<Lane, Connection> lanes = new EnumMap<>(Lane.class);
-  private final Queue<Connection> idle = new ArrayBlockingQueue<>(IDLE_CONNECTIONS);
+  private final Map<Lane, Claims> claims = new EnumMap<>(Lane.class);
+  private final Queue<Connection> idle = new LinkedBlockingQueue<>();
+  private final AtomicBoolean isTrimDue = new AtomicBoolean();
   private final AtomicLong nextLogAt = new AtomicLong();
 
   Proxy(Resources resources, RedisURI uri) {
     this.resources = resources;
     this.uri = withoutClientInfo(uri);
     this.address = uri.getSocket() != null ? uri.getSocket() : uri.getHost() + ":" + uri.getPort();
+    for (Lane lane : Lane.values()) {
+      claims.put(lane, new Claims());
+    }
+  }
+
+  CompletableFuture<Reply> send(
+      Lane lane, Claim claim, Supplier<Command> command, long timeoutNanos) {
+    boolean isBypass = claims.get(lane).begin(claim);
+    CompletableFuture<Reply> reply =
+        isBypass
+            ? sendAlone(command, timeoutNanos)
+            : lane(lane, timeoutNanos).send(command, timeoutNanos);
+    claims.get(lane).endWith(claim, reply);
+    return reply;
   }
 
   /** Returns the lane's connection, after replacing one that has failed. */
@@ -59,15 +80,17 @@ final class Proxy {
     return next;
   }
 
-  /** Sends a request that blocks its connection. Cancelling the result leaves the lock's queue. */
-  CompletableFuture<Reply> await(Supplier<Command> command, long timeoutNanos) {
+  /** Sends a request on its own connection. Cancelling the result leaves the lock's queue. */
+  CompletableFuture<Reply> sendAlone(Supplier<Command> command, long timeoutNanos) {
     Connection connection = borrow(timeoutNanos);
     CompletableFuture<Reply> reply = connection.send(command, timeoutNanos);
     reply.whenComplete(
         (ignored, error) -> {
           // After an error reply, the proxy may be about to close the connection.
-          if (error != null || !idle.offer(connection)) {
+          if (error != null) {
             connection.close();
+          } else {
+            giveBack(connection);
           }
         });
     return reply;
@@ -91,6 +114,23 @@ final class Proxy {
       connection.close();
     }
     return new Connection(resources, uri, address, timeoutNanos);
+  }
+
+  private void giveBack(Connection connection) {
+    idle.add(connection);
+    if (idle.size() > IDLE_CONNECTIONS && !isTrimDue.getAndSet(true)) {
+      resources.schedule(TRIM_DELAY_NANOS, this::trim);
+    }
+  }
+
+  private void trim() {
+    isTrimDue.set(false);
+    while (idle.size() > IDLE_CONNECTIONS) {
+      Connection surplus = idle.poll();
+      if (surplus != null) {
+        surplus.close();
+      }
+    }
   }
 
   /** CLIENT SETINFO would be relayed, and locks must not depend on the upstream. */

@@ -16,6 +16,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.function.IntFunction;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
+import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 
 /**
@@ -144,7 +145,7 @@ public final class RedlockClient implements AutoCloseable {
 
     Supplier<Command> command = () -> Command.inspect(key);
     IntFunction<CompletableFuture<Reply>> attempt =
-        proxy -> proxies.send(proxy, Lane.KEEPING, command, Proxies.TIMEOUT_NANOS);
+        proxy -> proxies.send(proxy, Lane.KEEPING, Claim.none(), command, Proxies.TIMEOUT_NANOS);
     try {
       return cleanup.track(() -> proxies.retry(deadline, attempt)).get();
     } catch (ExecutionException e) {
