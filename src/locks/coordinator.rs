@@ -20,6 +20,7 @@ mod reporting;
 mod request;
 mod retry;
 mod stalls;
+mod stragglers;
 mod waiting;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -53,6 +54,7 @@ pub use self::reporting::no_quorum::NoQuorum;
 use self::reporting::owned::OwnedGrants;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};
 use self::stalls::Stalls;
+use self::stragglers::Stragglers;
 use self::waiting::queues::WaitQueues;
 use self::waiting::writer_sign::WriterSigns;
 use crate::clock::{self, Clock};
@@ -92,6 +94,7 @@ pub struct Coordinator {
     loss_log: LossLog,
     repairs: Repairs,
     stalls: Stalls,
+    stragglers: Stragglers,
     /// The sum of all [`Widening`](keeping::extend::Widening)s.
     widened_by: Mutex<usize>,
     prolonged: Prolonged,
@@ -151,6 +154,7 @@ impl Coordinator {
             loss_log: LossLog::default(),
             repairs: Repairs::default(),
             stalls: Stalls::default(),
+            stragglers: Stragglers::default(),
             widened_by: Mutex::new(0),
             prolonged: Prolonged::default(),
             session_limits,

@@ -65,6 +65,10 @@ pub trait LockNode: Send + Sync + 'static {
         Duration::ZERO
     }
 
+    fn shortest_round_trip(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Queues `operation` without blocking. Its vote is cast within `timeout`. Operations on the same resource take
     /// effect in submission order.
     fn submit(&self, operation: Operation, timeout: Duration);

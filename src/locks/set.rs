@@ -487,6 +487,10 @@ impl LockNode for Primary {
         self.inboxes[0].status.last_round_trip()
     }
 
+    fn shortest_round_trip(&self) -> Duration {
+        self.inboxes[0].status.shortest_round_trip()
+    }
+
     fn submit(&self, operation: Operation, timeout: Duration) {
         if let Some(members) = self.settings.members.as_ref().filter(|members| members.may_refuse_attempts()) {
             return self.submit_unless_refused(members, operation, timeout);

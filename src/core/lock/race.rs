@@ -86,6 +86,8 @@ pub enum RaceStep {
 /// The state of one request among rivals.
 #[derive(Debug, Clone, Default)]
 pub struct Race {
+    /// Whether it leaves the attempts to another request at its proxy, unless it is the favourite.
+    pub follows: bool,
     keys: Vec<KeyHistory>,
     splits: u32,
     times_favourite: u32,
@@ -145,7 +147,7 @@ impl Race {
         let pause = if self.holders > 1 { survey.pace() / 4 } else { pause };
         self.reads += 1;
         let backoff = self.backoff_left(survey);
-        if backoff <= pause && !survey.is_blocked_by(|_, _, _| true) {
+        if backoff <= pause && !self.follows && !survey.is_blocked_by(|_, _, _| true) {
             RaceStep::Attempt(backoff)
         } else {
             RaceStep::Read(pause)

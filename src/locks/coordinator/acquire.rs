@@ -8,6 +8,7 @@ pub(super) mod contest;
 pub(super) mod hints;
 pub(super) mod permits;
 mod recount;
+mod rivals;
 pub(super) mod round;
 
 use std::fmt;
@@ -94,6 +95,13 @@ impl Coordinator {
         }
         let mut membership_backoff = MembershipBackoff::default();
         let mut contest = None::<Box<Contest>>;
+        if self.meets_race(request, client) {
+            let contest = contest.insert(Box::new(Contest::new(self.clock.now())));
+            if let Some(settled) = Box::pin(self.follow(contest, request, client)).await {
+                return settled;
+            }
+        }
+
         let mut previous = None::<Box<Decided>>;
         loop {
             if let Err(reason) = self.enter(client, &request.resources).await {
@@ -106,8 +114,12 @@ impl Coordinator {
             let is_first = contest.is_none() && rank.is_none();
             let decided = match request.kind.permits() {
                 None => {
-                    self.decide(self.start_attempt(request, AttemptOptions { is_first, wants_ttl: false }), client)
-                        .await
+                    let attempt = self.start_attempt(request, AttemptOptions { is_first, wants_ttl: false });
+                    if attempt.needs_no_timer() {
+                        self.decide(attempt, client).await
+                    } else {
+                        Box::pin(self.decide_late(attempt, client)).await
+                    }
                 }
                 Some(permits) => Box::pin(self.acquire_permit(request, (permits, reserved), is_first, client)).await,
             };
@@ -301,13 +313,15 @@ impl Coordinator {
     /// has answered, so that a silent minority delays it no longer than any other attempt.
     pub(super) async fn decide_late(&self, attempt: Attempt, client: &ClientPresence) -> Decided {
         let interval = self.rules.node_timeout;
-        let rounds = (attempt.timeout > interval).then(|| attempt.rounds());
+        let rounds = (!attempt.needs_no_timer()).then(|| attempt.rounds());
         let mut deciding = pin!(self.decide(attempt, client));
         let Some(rounds) = rounds else { return deciding.await };
+
+        let answered = || rounds.iter().map(|round| round.report().0).fold(NodeSet::ALL, NodeSet::intersection);
         loop {
-            match timeout(interval, &mut deciding).await {
-                Ok(decided) => return decided,
-                Err(_) => rounds.iter().for_each(|round| round.time_out_minority(interval, self.voters())),
+            match self.within_timeout(&mut deciding, answered).await {
+                Some(decided) => return decided,
+                None => rounds.iter().for_each(|round| round.time_out_minority(interval, self.voters())),
             }
         }
     }
@@ -328,6 +342,7 @@ impl Coordinator {
             let (key, work) = poll_fn(|context| attempt.poll_work(context.waker())).await;
             match work {
                 Work::Done(AcquireVerdict::Granted) => {
+                    self.share_win(attempt);
                     let Some(delay) = self.set.grant_delay() else { return (key, AcquireVerdict::Granted) };
                     return (key, Box::pin(self.hold_back(key.round.window, delay)).await);
                 }
@@ -521,6 +536,12 @@ impl Attempt {
 
     pub(super) fn rounds(&self) -> Rounds {
         self.keys().map(|key| Arc::clone(&key.round)).collect()
+    }
+
+    /// Whether the links' own timeouts end it soon enough.
+    fn needs_no_timer(&self) -> bool {
+        let Coordinator { rules, stragglers, .. } = &*self.coordinator;
+        self.timeout <= rules.node_timeout && !stragglers.exist(self.key.round.window.started)
     }
 
     /// The timeout of a take-over or a repeated raise. It may go to a bare majority, whose first votes have shown how fast

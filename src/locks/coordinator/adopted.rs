@@ -425,38 +425,59 @@ impl<'a> Execution<'a> {
 
     /// Tries to acquire the lock if `evaluated`, the result of running the command against a free key, sets the key.
     /// Otherwise returns that result as it is. Returns `Ok(None)` if the key must be read again.
-    async fn take(&mut self, mut evaluated: Evaluated) -> Tried {
+    async fn take(&mut self, evaluated: Evaluated) -> Tried {
+        let tried = self.race(evaluated).await;
+        self.contest.iter_mut().for_each(|contest| contest.leave());
+        tried
+    }
+
+    async fn race(&mut self, mut evaluated: Evaluated) -> Tried {
+        let mut has_turn = false;
         loop {
             let KeyChange::Take(value, asked_ms) = &evaluated.change else { return Ok(unchanged(evaluated)) };
             let mut request = self.coordinator.adopted_request(self.code, value, *asked_ms, self.max_ttl)?;
             request.start_by = self.start_by(evaluated.count_change)?;
             let is_first = !std::mem::replace(&mut self.has_attempted, true);
-            match self.coordinator.take_adopted(&request, is_first, self.client).await? {
-                TakeOutcome::Granted(lock) => return Ok(Some(Served { evaluated, lock })),
-                TakeOutcome::Held(_) if self.refusal.is_some() => return Ok(self.refusal.take().and_then(unchanged)),
-                TakeOutcome::Split(rounds) if Box::pin(self.settle(&request.acquire, &rounds)).await? => {}
-                TakeOutcome::Held(holder) => {
-                    self.note_winner(holder);
-                    return Ok(None);
-                }
-                TakeOutcome::Lost | TakeOutcome::Split(_) => return Ok(None),
+
+            let mut split = None;
+            if has_turn || !self.coordinator.meets_race(&request.acquire, self.client) {
+                split = match self.coordinator.take_adopted(&request, is_first, self.client).await? {
+                    TakeOutcome::Granted(lock) => return Ok(Some(Served { evaluated, lock })),
+                    TakeOutcome::Held(holder) => {
+                        return Ok(self.refusal.take().or_else(|| self.lose_to(holder)).and_then(unchanged));
+                    }
+                    TakeOutcome::Lost => return Ok(None),
+                    TakeOutcome::Split(rounds) => Some(rounds),
+                };
             }
+            if let Some(tried) = Box::pin(self.settle(&request.acquire, split.as_ref())).await {
+                return tried;
+            }
+
+            has_turn = true;
             // The code may depend on the time.
             evaluated = self.evaluate(None)?;
         }
     }
 
-    /// Waits after a split vote, and returns whether to attempt again. Otherwise a read decides the reply, which may
-    /// depend on the holder's value.
-    async fn settle(&mut self, request: &AcquireRequest, rounds: &Rounds) -> Result<bool, Unserved> {
-        let contest = self.contest.get_or_insert_with(|| Box::new(Contest::new(rounds[0].window.started)));
-        match self.coordinator.settle(contest, request, rounds, self.client).await {
-            None => Ok(!self.coordinator.rules.limits_attempts() || !self.coordinator.is_past(Some(self.deadline))),
-            Some(Decided::Unsettled(_, reason)) => Err(Unserved::NotRun(reason)),
+    /// Waits after its own `split` vote, or another request's. Returns `None` when it is time for an attempt.
+    async fn settle(&mut self, request: &AcquireRequest, split: Option<&Rounds>) -> Option<Tried> {
+        let coordinator = self.coordinator;
+        let began = split.map_or(coordinator.clock.now(), |rounds| rounds[0].window.started);
+        let contest = self.contest.get_or_insert_with(|| Box::new(Contest::new(began)));
+        let settled = match split {
+            Some(rounds) => coordinator.settle(contest, request, rounds, self.client).await,
+            None => coordinator.follow(contest, request, self.client).await,
+        };
+
+        match settled {
+            None => {
+                (coordinator.rules.limits_attempts() && coordinator.is_past(Some(self.deadline))).then_some(Ok(None))
+            }
+            Some(Decided::Unsettled(_, reason)) => Some(Err(Unserved::NotRun(reason))),
             Some(_) => {
                 let holder = contest.holder.take();
-                self.note_winner(holder);
-                Ok(false)
+                Some(Ok(self.lose_to(holder).and_then(unchanged)))
             }
         }
     }

@@ -147,6 +147,7 @@ struct LinkDetails {
     round_trips: [Duration; ROUND_TRIPS],
     /// Total number of round-trip times measured. It also gives the next position in the ring buffer of recent ones.
     measured: usize,
+    shortest: Duration,
     /// The primary's clock minus the proxy's, in microseconds; `None` until the primary's clock has been read.
     clock_ahead: Option<i128>,
 }
@@ -161,6 +162,7 @@ impl Status {
                 last_error: None,
                 round_trips: [Duration::ZERO; ROUND_TRIPS],
                 measured: 0,
+                shortest: Duration::ZERO,
                 clock_ahead: None,
             }),
             operations: Counter::default(),
@@ -208,6 +210,7 @@ impl Status {
     pub(crate) fn measure(&self, round_trip: Duration) {
         self.with(|seen| {
             seen.round_trips[seen.measured % ROUND_TRIPS] = round_trip;
+            seen.shortest = if seen.measured == 0 { round_trip } else { seen.shortest.min(round_trip) };
             seen.measured += 1;
         });
     }
@@ -242,6 +245,10 @@ impl Status {
 
     pub(crate) fn last_round_trip(&self) -> Duration {
         self.with(|seen| seen.round_trips[seen.measured.saturating_sub(1) % ROUND_TRIPS])
+    }
+
+    pub(crate) fn shortest_round_trip(&self) -> Duration {
+        self.with(|seen| seen.shortest)
     }
 
     fn with<R>(&self, change: impl FnOnce(&mut LinkDetails) -> R) -> R {

@@ -79,6 +79,7 @@ impl LockNode for Faulty {
         fn set_id() -> u32;
         fn round_trip() -> Option<Duration>;
         fn last_round_trip() -> Duration;
+        fn shortest_round_trip() -> Duration;
         fn free_capacity() -> Option<usize>;
         fn grace() -> Option<Grace>;
         fn widen_window(extra: usize);

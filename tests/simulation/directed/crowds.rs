@@ -103,6 +103,20 @@ fn pollers_of_a_hash_lock_get_no_error_without_a_member() {
     }
 }
 
+/// A split attempt keeps its record while it waits for that member, and meanwhile splits the next.
+#[test]
+fn a_stream_of_try_locks_has_winners_beside_a_slow_member() {
+    let native = [Kind::Plain, Kind::Fenced, Kind::Permit].map(|kind| (kind, Code::Set));
+    for (kind, code) in native.into_iter().chain([Code::Set, Code::Redisson].map(|code| (Kind::Adopted, code))) {
+        for (delay, interval) in [(100, 10), (400, 25), (700, 25)] {
+            let client = Client { kind, code, ttl: 30_000, hold: (10, 30), ..ONCE };
+            let events = [(START + 1_000, Slow(P0 | P1 | P2, A, delay, EVER)), stream(client, START..END, interval)];
+            let grants = play(&sites(60, events)).held();
+            assert!(grants >= 12, "{grants} grants: {kind:?}, {code:?}, {delay} ms");
+        }
+    }
+}
+
 #[test]
 fn pollers_that_ask_for_the_holder_get_no_error() {
     let pollers = |size| [workers(Client { kind: Kind::Adopted, code: Code::Curious, ..POLLER }, size)];

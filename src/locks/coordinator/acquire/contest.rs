@@ -1,5 +1,6 @@
 //! Settles a race: shows the core's [`Race`] what attempts and reads have found, and takes the steps that it returns.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,19 +10,23 @@ use tokio::time::timeout;
 use xxhash_rust::xxh64::xxh64;
 
 use super::hints::hash_keys;
+use super::rivals::{Entrant, Winner};
 use super::round::AcquireRound;
 use super::{Attempt, Decided};
 use crate::backoff::Backoff;
+use crate::coordinator::inspect::Records;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
-use crate::limits::{PRIMARIES, RACE_MAX_DURATION, ROUND_MAX_DURATION};
+use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
 use crate::lock::{
     AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, KeyState, Moment, NodeId,
-    Quorum, Race, RaceStep, Readers, ReadersVote, Resource, Rival, Survey, Token,
+    Quorum, Race, RaceStep, Readers, ReadersVote, Resource, Rival, Survey, Token, Validity,
 };
-use crate::primary::{NoticeKind, Voters};
+use crate::primary::{NoticeKind, SingleRound, Voters};
 
 /// A record without a token cannot be told from its successor, so it is remembered as lasting for at most this long.
 const ANONYMOUS_MEMORY_MICROS: u64 = 10_000_000;
+/// The bounds of the time between two reads of a race's followers.
+const READ_INTERVAL: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(50);
 
 /// The votes on an attempt that was neither granted nor refused for certain: one round for each key.
 pub(crate) type Rounds = Box<[Arc<AcquireRound>]>;
@@ -37,8 +42,9 @@ pub(crate) struct Contest {
     unproven: Vec<u64>,
     /// Whether the last round has found an unproven RMLOCK.
     pub(crate) awaits_proof: bool,
-    /// The record of the first key that the last read has found on a quorum, and its ttl.
-    pub(crate) holder: Option<(Bytes, Duration)>,
+    /// What the last read has found under the first key.
+    pub(crate) holder: Option<Winner>,
+    entrant: Option<Entrant>,
 }
 
 impl Contest {
@@ -51,7 +57,13 @@ impl Contest {
             unproven: Vec::new(),
             awaits_proof: false,
             holder: None,
+            entrant: None,
         }
+    }
+
+    /// Lets another request lead, while this one goes on with something else.
+    pub(crate) fn leave(&mut self) {
+        self.entrant = None;
     }
 
     pub(crate) fn deadline(&self) -> Moment {
@@ -109,7 +121,8 @@ impl Coordinator {
         rounds: &Rounds,
         client: &ClientPresence,
     ) -> Option<Decided> {
-        let mut step = if !self.rules.limits_attempts() {
+        let step = if !self.rules.limits_attempts() {
+            self.entrant(contest, request, rounds[0].window.started).try_lead();
             self.judge(contest, request, rounds).await
         } else if u32::from(contest.splits) + 1 < self.rules.attempts {
             let mut backoff = Backoff::new(self.rules.retry_delay).skip(contest.splits);
@@ -118,6 +131,57 @@ impl Coordinator {
         } else {
             RaceStep::Refuse
         };
+        self.take_steps(step, contest, request, client).await
+    }
+
+    /// Whether the request must [follow](Self::follow) before it makes an attempt.
+    pub(crate) fn meets_race(&self, request: &AcquireRequest, client: &ClientPresence) -> bool {
+        let has_leader = self.hints.races.has_leader(|| hash_keys(request.resources.iter()));
+        has_leader && request.kind.permits().is_none() && !client.has_left()
+    }
+
+    /// Like [`settle`](Self::settle), for a request that arrives during a race.
+    pub(crate) async fn follow(
+        &self,
+        contest: &mut Contest,
+        request: &AcquireRequest,
+        client: &ClientPresence,
+    ) -> Option<Decided> {
+        self.entrant(contest, request, self.clock.now());
+        self.take_steps(RaceStep::Read(Duration::ZERO), contest, request, client).await
+    }
+
+    fn entrant<'a>(&self, contest: &'a mut Contest, request: &AcquireRequest, since: Moment) -> &'a mut Entrant {
+        contest.entrant.get_or_insert_with(|| self.hints.races.enter(hash_keys(request.resources.iter()), since))
+    }
+
+    /// Tells this proxy's other contenders that `attempt` has a quorum.
+    pub(super) fn share_win(&self, attempt: &Attempt) {
+        let keys = || hash_keys(attempt.keys().map(|key| &key.resource));
+        if self.hints.races.has_leader(keys) && !attempt.token.is_shared() {
+            let now = self.clock.now();
+            let left = attempt.key.round.window.validity(now).map_or(0, Validity::as_millis);
+            let winner = (Bytes::copy_from_slice(attempt.token.as_bytes()), Duration::from_millis(left));
+            self.hints.races.share(keys(), now, winner);
+        }
+    }
+
+    /// Whether another request's read has found a holder that refuses this one.
+    fn has_lost(&self, contest: &mut Contest, request: &AcquireRequest) -> bool {
+        let is_own = |record: &Bytes| request.successor().is_some_and(|it| it.signed(record));
+        let winner = contest.entrant.as_ref().and_then(Entrant::winner);
+
+        contest.holder = winner.filter(|(record, _)| self.is_granted(record) && !is_own(record));
+        contest.holder.is_some()
+    }
+
+    async fn take_steps(
+        &self,
+        mut step: RaceStep,
+        contest: &mut Contest,
+        request: &AcquireRequest,
+        client: &ClientPresence,
+    ) -> Option<Decided> {
         loop {
             let (RaceStep::Attempt(delay) | RaceStep::Read(delay)) = step else {
                 // Further attempts would get in the way of the holder's rescue.
@@ -141,6 +205,15 @@ impl Coordinator {
                 self.counters.rlock_split_retries.increment();
                 return None;
             }
+            if self.has_lost(contest, request) {
+                return Some(Decided::Held);
+            }
+            let interval = (self.round_trip() / 2).clamp(*READ_INTERVAL.start(), *READ_INTERVAL.end());
+            if contest.entrant.as_ref().is_some_and(|it| !it.may_read(self.clock.now(), interval)) {
+                step = RaceStep::Read(interval);
+                continue;
+            }
+
             if let Err(reason) = self.enter(client, &request.resources).await {
                 return Some(Decided::no_quorum(reason));
             }
@@ -156,6 +229,8 @@ impl Coordinator {
     async fn judge(&self, contest: &mut Contest, request: &AcquireRequest, rounds: &Rounds) -> RaceStep {
         let quorum = rounds[0].quorum;
         let began = rounds[0].window.started;
+        self.note_stragglers(began, rounds[0].report().0);
+
         // The vote of the first member may come after the verdict.
         let patience = began.after(self.round_trip() * 3 / 2).since(self.clock.now());
         let _ = timeout(patience, join_all(rounds.iter().map(|round| round.complete()))).await;
@@ -200,7 +275,7 @@ impl Coordinator {
             // As on one server, only a holder refuses lock code.
             let is_holder = |record: &[u8]| self.is_granted(record) && !AdoptedRecord::marks_release(record);
             let read = self.read_records(request.resource(), agree, Voters::Sound);
-            let seen = read.answer(|records| records.inspect.clone()).await;
+            let seen = self.await_read(&read).await;
             // During a proposal, the holder's records differ.
             let is_changing = match KeyState::of(&seen, read.quorum) {
                 Some(KeyState::Adopted(state)) => !state.is_idle() && !state.shows_release(),
@@ -225,21 +300,25 @@ impl Coordinator {
         is_held
     }
 
-    /// Returns the usual round trip to the slowest member that answers in time, or that a quorum needs.
-    pub(crate) fn round_trip(&self) -> Duration {
-        let quorum = self.quorum();
-        let mut times: Vec<Duration> = self.nodes(quorum).filter_map(|(_, node)| node.round_trip()).collect();
-        times.sort_unstable();
-        let prompt = times.partition_point(|time| *time < self.rules.node_timeout);
-        times.truncate(prompt.max(quorum.needed()));
-        // A probe that has outlasted the longest round has measured an outage.
-        times.pop().unwrap_or_default().min(ROUND_MAX_DURATION)
+    async fn await_read(&self, read: &SingleRound<Records>) -> InspectTally {
+        let answer = read.answer(|records| records.inspect.clone());
+        let answer = self.without_stragglers(answer, || read.with(|records| records.inspect.answered())).await;
+
+        answer.unwrap_or_else(|| {
+            let mut seen = read.with(|records| records.inspect.clone());
+            for node in read.quorum.nodes() {
+                if seen.is_pending(node) {
+                    seen.handle_vote(node, InspectVote::Unknown);
+                }
+            }
+            seen
+        })
     }
 
     async fn read_for(&self, contest: &mut Contest, request: &AcquireRequest) -> RaceStep {
         let began = self.clock.now();
         let reads: Vec<_> = request.resources.iter().map(|key| self.read_records(key, agree, Voters::Sound)).collect();
-        let tallies = join_all(reads.iter().map(|read| read.answer(|records| records.inspect.clone()))).await;
+        let tallies = join_all(reads.iter().map(|read| self.await_read(read))).await;
         contest.holder = tallies[0].holder().map(Bytes::copy_from_slice).zip(tallies[0].remaining());
         let mut survey = self.survey(request, (reads[0].quorum, began), |key, node| match tallies[key].vote(node) {
             _ if tallies[key].is_pending(node) => Found::Pending,
@@ -249,6 +328,17 @@ impl Coordinator {
             InspectVote::Quarantined | InspectVote::Unknown => Found::Missing,
         });
         self.identify_readers(contest, request, &mut survey).await;
+        if let Some(winner) = contest.holder.clone().filter(|(record, _)| !AdoptedRecord::marks_release(record)) {
+            self.hints.races.share(hash_keys(request.resources.iter()), began, winner);
+        }
+        if let Some(entrant) = &mut contest.entrant {
+            // Readers need not take turns.
+            if !request.kind.is_shared() {
+                entrant.try_lead();
+            }
+            contest.race.follows = entrant.follows();
+        }
+
         let step = contest.race.handle_read(&mut survey);
         self.ask_for_proof(contest, request, &survey, step);
         survey.lasting().for_each(|id| self.hints.lasting.insert(id));

@@ -1,10 +1,12 @@
 //! What earlier requests have found out about a lock. A missing or outdated hint costs only speed.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 use xxhash_rust::xxh64::xxh64;
 
+use super::rivals::Races;
 use crate::limits::PERMIT_HINTS;
 use crate::lock::Resource;
 
@@ -18,6 +20,7 @@ pub(crate) struct Hints {
     pub(crate) read_first: HashCache,
     /// Records that have outlived their attempt.
     pub(crate) lasting: HashCache,
+    pub(super) races: Arc<Races>,
     on_grant: Notify,
 }
 

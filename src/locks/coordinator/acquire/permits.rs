@@ -212,10 +212,20 @@ impl Coordinator {
         mut is_first: bool,
         client: &ClientPresence,
     ) -> Decided {
-        if self.reads_first(permit) && (Box::pin(self.is_taken(permit)).await || !is_first && client.has_left()) {
+        if self.reads_first(permit)
+            && !self.meets_race(permit, client)
+            && (Box::pin(self.is_taken(permit)).await || !is_first && client.has_left())
+        {
             return Decided::Held;
         }
         let mut contest = Contest::new(self.clock.now());
+        if self.meets_race(permit, client) {
+            is_first = false;
+            if let Some(settled) = Box::pin(self.follow(&mut contest, permit, client)).await {
+                return settled;
+            }
+        }
+
         loop {
             let options = AttemptOptions { is_first: std::mem::take(&mut is_first), wants_ttl: false };
             let decided = self.decide_late(self.start_attempt(permit, options), client).await;
@@ -381,7 +391,9 @@ impl Coordinator {
             answered: NodeSet::EMPTY,
         };
         let question = self.submit_to_all(empty_read, timeout, operation);
-        let (answered, seen) = question.answer(|read| (read.answered, std::mem::take(&mut read.seen))).await;
+        let take = |read: &mut PermitsRead| (read.answered, std::mem::take(&mut read.seen));
+        let answer = self.without_stragglers(question.answer(take), || question.with(|read| read.answered)).await;
+        let (answered, seen) = answer.unwrap_or_else(|| question.with(|read| (read.answered, read.seen.clone())));
         if answered.len() >= question.quorum.needed() {
             Ok(seen)
         } else {

@@ -129,28 +129,6 @@ impl Coordinator {
         self.rules.node_timeout.max(SafetyBounds::PROMPT)
     }
 
-    /// Waits for `event` for `node_timeout_ms`, or only briefly if a quorum has `answered` and the other members are
-    /// known to be slower than that. A contended command has many rounds, and each would wait for them in vain.
-    pub(super) async fn within_timeout<F: Future + Unpin>(
-        &self,
-        event: &mut F,
-        answered: impl Fn() -> NodeSet,
-    ) -> Option<F::Output> {
-        let limit = self.rules.node_timeout;
-        if let Ok(output) = timeout(limit.min(REPAIR_DELAY), &mut *event).await {
-            return Some(output);
-        }
-
-        let answered = answered();
-        let quorum = self.quorum();
-        let are_others_slow =
-            self.nodes(quorum).all(|(id, node)| answered.contains(id) || node.last_round_trip() > limit);
-        if answered.len() >= quorum.needed() && are_others_slow {
-            return None;
-        }
-        timeout(limit.saturating_sub(REPAIR_DELAY), event).await.ok()
-    }
-
     /// Waits until `round` is decided, or until about `give_up`.
     pub(super) async fn await_verdict<C: Answers>(&self, round: &SingleRound<C>, give_up: Option<Moment>) {
         self.await_votes(round, round.answer(|_| ()), give_up).await;

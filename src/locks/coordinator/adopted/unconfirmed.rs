@@ -71,18 +71,21 @@ impl Execution<'_> {
         Ok(None)
     }
 
-    /// Notes the record that has won a race, and its ttl. The next read may be too late to find it.
-    pub(super) fn note_winner(&mut self, winner: Option<(Bytes, Duration)>) {
+    /// Takes the record that has won a race, and its ttl. Returns the refusal, unless that needs a read.
+    pub(super) fn lose_to(&mut self, winner: Option<(Bytes, Duration)>) -> Option<Evaluated> {
         if self.rivalry == Rivalry::None {
             self.rivalry = Rivalry::MetHolder;
         }
 
-        let Some((record, left)) = winner else { return };
-        let Some(record) = AdoptedRecord::parse(&record) else { return };
+        let (record, left) = winner?;
+        let record = AdoptedRecord::parse(&record)?;
         if self.refusal_by(record.value(), 1).is_some() {
             self.rivalry = Rivalry::Lost;
         }
-        self.prepare_fallback(&GrantState::assumed(&record, left, self.coordinator.quorum()));
+
+        let state = GrantState::assumed(&record, left, self.coordinator.quorum());
+        self.prepare_fallback(&state);
+        self.refusal_by_grant(&state)
     }
 
     /// Refuses a take that has lost races until its time was up, as a holder that is about to expire would.

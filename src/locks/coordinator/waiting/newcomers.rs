@@ -65,7 +65,7 @@ impl Coordinator {
             Some(rank) => self.yield_to_waiters(request, rank, client).await?,
             None => 0,
         };
-        if request.kind.permits().is_none() && self.reads_first(request) {
+        if request.kind.permits().is_none() && self.reads_first(request) && !self.meets_race(request, client) {
             self.vacancies(&mut Contest::new(self.clock.now()), request, client).await?;
         }
 

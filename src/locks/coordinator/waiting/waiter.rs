@@ -205,6 +205,7 @@ impl<'a> Waiter<'a> {
 
         match settled {
             None => {
+                contest.leave();
                 self.contest = Some(contest);
                 return self.for_each_key(Finding::Free);
             }
