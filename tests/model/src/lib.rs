@@ -78,6 +78,7 @@ pub mod membership;
 mod properties;
 mod rounds;
 pub mod refill;
+pub mod release;
 pub mod sharing;
 mod show;
 mod state;
