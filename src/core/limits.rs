@@ -20,6 +20,16 @@ pub const TOKEN_BYTES: usize = 256;
 /// Maximum length of the value that an application stores in an adopted lock, in bytes. With the colon and hex digits
 /// that the proxy appends, it must fit in `HOLDER_BYTES`.
 pub const ADOPTED_VALUE_BYTES: usize = HOLDER_BYTES - 1 - TOKEN_HEX_DIGITS;
+/// How long an acquisition or a read of an adopted lock is retried while the primaries are silent. After so long
+/// without a quorum, no command on such a lock blocks others.
+pub const ADOPTED_STALL_TIME: Duration = Duration::from_secs(10);
+/// How long after a request's arrival a change of a hash lock's count may start. Redisson gives up after 3 s, and older
+/// versions then resend the request.
+pub const COUNT_CHANGE_TIME: Duration = Duration::from_secs(2);
+/// For how long a rescue tries, and a command or `RPRIMARIES CHECK` waits for a repair.
+pub const RESCUE_TIME: Duration = Duration::from_secs(3);
+/// How long rivals may keep a request without WAIT undecided.
+pub const RACE_MAX_DURATION: Duration = Duration::from_secs(5);
 /// Minimum ttl of a session lock, in milliseconds, so that it can be renewed in time.
 pub const SESSION_TTL_MS: u64 = 100;
 /// Number of times a lock is renewed per ttl.

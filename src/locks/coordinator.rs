@@ -13,8 +13,11 @@ mod acquire;
 mod admission;
 mod adopted;
 mod client_presence;
+mod deletes;
 mod inspect;
 mod keeping;
+mod notices;
+mod reads;
 mod release;
 mod reporting;
 mod request;
@@ -23,8 +26,8 @@ mod stalls;
 mod stragglers;
 mod waiting;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,23 +38,19 @@ use self::acquire::hints::Hints;
 pub use self::acquire::round::ValidityWindow;
 pub use self::acquire::{Acquired, Grant};
 use self::admission::Admission;
+use self::adopted::Adopted;
 pub use self::adopted::{AdoptedLock, Served, Unserved};
-use self::adopted::{AgeQueries, KeyQueues, LastWrite, Outage, Polled, Prolonged, Recent};
 pub use self::client_presence::{ClientPresence, Identify, Identity};
 pub use self::inspect::{Inspection, LockHolder};
+use self::keeping::Keeping;
 pub use self::keeping::extend::{Extended, ExtendedSeveral, Extension, Retry, Within};
-use self::keeping::leases::Leases;
 pub use self::keeping::leases::{LockSession, LockSlot, Loss, ReserveError};
-use self::keeping::loss_log::LossLog;
-use self::keeping::renewals::Renewals;
-use self::keeping::repair::Repairs;
 pub use self::release::{Released, ReleasedSeveral};
-use self::reporting::history::History;
+use self::reporting::Reporting;
 pub use self::reporting::history::LOG_TARGET as HISTORY_TARGET;
 pub use self::reporting::holds::KnownGrant;
 pub use self::reporting::lock_stats::{HeldNow, LockStats, PatternStats};
 pub use self::reporting::no_quorum::NoQuorum;
-use self::reporting::owned::OwnedGrants;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};
 use self::stalls::Stalls;
 use self::stragglers::Stragglers;
@@ -81,33 +80,15 @@ pub struct Coordinator {
     entropy: Arc<dyn Entropy>,
     counters: Arc<Counters>,
     queues: WaitQueues,
-    adopted_queues: KeyQueues,
-    /// Likewise for the confirmations among them, and their backoff.
-    confirmations: KeyQueues,
-    last_writes: Recent<LastWrite>,
-    polled: Recent<Polled>,
-    age_queries: AgeQueries,
-    outage: Outage,
     admission: Admission,
-    leases: Leases,
-    renewals: Renewals,
-    loss_log: LossLog,
-    repairs: Repairs,
+    adopted: Adopted,
+    keeping: Keeping,
+    reporting: Reporting,
     stalls: Stalls,
     stragglers: Stragglers,
-    /// The sum of all [`Widening`](keeping::extend::Widening)s.
-    widened_by: Mutex<usize>,
-    prolonged: Prolonged,
-    session_limits: SessionLimits,
     /// Allows only one scan of all permits of a semaphore at a time. The value is the earliest time for the next read,
     /// which limits the rate of scans.
     permit_scans: tokio::sync::Mutex<Instant>,
-    /// The statistics by lock name pattern. Unset if no patterns are configured.
-    stats: OnceLock<Box<LockStats>>,
-    history: History,
-    owned: OwnedGrants,
-    /// Whether `stats` or `history` has any pattern.
-    is_observed: AtomicBool,
     hints: Arc<Hints>,
     signs: WriterSigns,
     /// Where other proxies' messages about adoption go, with their senders.
@@ -130,7 +111,6 @@ impl Coordinator {
             "one node for each primary that the quorum counts"
         );
         let admission = Admission::new(&nodes, Arc::clone(&counters));
-        let session_limits = SessionLimits::new(&rules.sessions);
         let permit_scans = tokio::sync::Mutex::new(Instant::now());
         Arc::new_cyclic(|coordinator| Self {
             set,
@@ -142,27 +122,13 @@ impl Coordinator {
             entropy,
             queues: WaitQueues::new(coordinator.clone(), &rules, clock, Arc::clone(&counters)),
             counters,
-            adopted_queues: KeyQueues::default(),
-            confirmations: KeyQueues::default(),
-            last_writes: Recent::default(),
-            polled: Recent::default(),
-            age_queries: AgeQueries::default(),
-            outage: Outage::default(),
             admission,
-            leases: Leases::default(),
-            renewals: Renewals::default(),
-            loss_log: LossLog::default(),
-            repairs: Repairs::default(),
+            adopted: Adopted::default(),
+            keeping: Keeping::new(&rules.sessions),
+            reporting: Reporting::new(rules.sender),
             stalls: Stalls::default(),
             stragglers: Stragglers::default(),
-            widened_by: Mutex::new(0),
-            prolonged: Prolonged::default(),
-            session_limits,
             permit_scans,
-            stats: OnceLock::new(),
-            history: History::new(rules.sender),
-            owned: OwnedGrants::default(),
-            is_observed: AtomicBool::new(false),
             hints: Arc::default(),
             adoption_inbox: OnceLock::new(),
             signs: WriterSigns::new(clock.now()),
@@ -194,6 +160,11 @@ impl Coordinator {
             }
         });
         question
+    }
+
+    /// Returns how long a request on an adopted lock waits for its vote.
+    fn late_timeout(&self) -> Duration {
+        self.rules.node_timeout.max(SafetyBounds::ROUND)
     }
 
     fn attempt_timeout(&self, ttl: Ttl) -> Duration {
@@ -310,37 +281,13 @@ impl SessionRules {
     }
 }
 
-/// The limits on session locks, which can be changed at run time.
-#[derive(Debug)]
-struct SessionLimits {
-    max: AtomicUsize,
-    max_per_connection: AtomicUsize,
-}
-
-impl SessionLimits {
-    fn new(rules: &SessionRules) -> Self {
-        Self { max: rules.max.into(), max_per_connection: rules.max_per_connection.into() }
-    }
-
-    /// Returns the maximum number of session locks on this proxy.
-    fn max(&self) -> usize {
-        self.max.load(Ordering::Relaxed)
-    }
-
-    /// Returns the maximum number of session locks per connection.
-    fn max_per_connection(&self) -> usize {
-        self.max_per_connection.load(Ordering::Relaxed)
-    }
-}
-
 impl Coordinator {
     /// Updates the limits on waiters and session locks. Existing waiters and locks are not affected.
     pub fn set_limits(&self, limits: impl Into<LockLimits>) {
         let limits = limits.into();
         let waiters = QueueLimits { waiters: limits.waiters, waiters_per_key: limits.waiters_per_key };
         self.queues.change(|queues| queues.set_limits(waiters));
-        self.session_limits.max.store(limits.session_locks, Ordering::Relaxed);
-        self.session_limits.max_per_connection.store(limits.session_locks_per_connection, Ordering::Relaxed);
+        self.limit_sessions(&limits);
     }
 }
 
@@ -388,12 +335,5 @@ impl Coordinator {
             *client = Token::of_record(&*record).ok().and_then(|token| self.client_of(resource, &token));
         }
         queues
-    }
-
-    /// Returns up to `max` locks that are bound to connections, sorted by name.
-    pub fn bound_locks(&self, max: usize) -> Vec<BoundLockView> {
-        let mut locks = self.leases.sample(max);
-        locks.sort_unstable_by(|one, other| one.resource.cmp(&other.resource));
-        locks
     }
 }

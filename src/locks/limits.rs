@@ -20,9 +20,6 @@ pub const ADOPTED_EXTENSIONS: usize = 4;
 /// The minimum time for which a command or script on an adopted lock is retried when it conflicts with other clients'
 /// changes to the key.
 pub const ADOPTED_RETRY_TIME: Duration = Duration::from_secs(2);
-/// How long an acquisition or a read of an adopted lock is retried while the primaries are silent. After so long
-/// without a quorum, no command on such a lock blocks others.
-pub const ADOPTED_STALL_TIME: Duration = Duration::from_secs(10);
 /// Maximum memory of the releases of adopted locks that wait for a quorum after their reply. Further locks expire.
 pub const BACKGROUND_RELEASE_BYTES: usize = 32 << 20;
 /// Maximum number of other proxies' messages about adoption that wait to be handled. Further ones are dropped.
@@ -37,9 +34,6 @@ pub const ADOPTED_CACHED_BYTES: usize = 512;
 pub const WAITER_READ_INTERVAL: Duration = Duration::from_millis(100);
 /// That pause is also at most this fraction of the time for which the holder has had waiters.
 pub const WAITER_READ_FRACTION: u32 = 20;
-/// How long after a request's arrival a change of a hash lock's count may start. Redisson gives up after 3 s, and older
-/// versions then resend the request.
-pub const COUNT_CHANGE_TIME: Duration = Duration::from_secs(2);
 /// Upper bound of the random backoff before the first retry of a command on an adopted lock.
 pub const ADOPTED_BACKOFF: Duration = Duration::from_millis(4);
 
@@ -66,8 +60,6 @@ pub const REPAIR_DELAY: Duration = Duration::from_millis(100);
 pub const REPAIR_RETRY_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of Paxos proposals with which a repair tries to confirm an adopted lock.
 pub const REPAIR_PROPOSALS: usize = 10;
-/// For how long a rescue tries, and a command or `RPRIMARIES CHECK` waits for a repair.
-pub const RESCUE_TIME: Duration = Duration::from_secs(3);
 /// For how long an owner retries the take-over of a lock on a minority. By then, rivals have found its record lasting.
 pub const TAKE_OVER_TIME: Duration = Duration::from_secs(2);
 /// Number of locks that `RPRIMARIES CHECK` reads concurrently.
@@ -198,8 +190,6 @@ pub const STALLED_SILENCE: Duration = Duration::from_millis(25);
 
 /// How long a command is retried instead of failing while the membership is changing. Long enough for a busy machine.
 pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);
-/// How long rivals may keep a request without WAIT undecided.
-pub const RACE_MAX_DURATION: Duration = Duration::from_secs(5);
 /// The default of `attempts`, which stands for no limit: a race is settled, however many attempts that takes.
 pub const ATTEMPTS_DEFAULT: u64 = 3;
 

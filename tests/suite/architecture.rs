@@ -116,6 +116,49 @@ fn a_module_names_only_modules_before_it() {
     }
 }
 
+/// The calls from one of the coordinator's modules to a later one.
+const CALLBACKS: [(&str, &[&str]); 4] = [
+    ("reporting", &["bound_since"]),
+    // No repair or reclaim may follow a delete.
+    ("deletes", &["cancel_repair", "grace_of", "submit_reclaim"]),
+    ("keeping", &["confirm_for_repair"]),
+    ("acquire", &["acquire_in_queue", "may_have_to_yield", "sample_signs", "yield_to_others"]),
+];
+
+/// Returns the methods of `Coordinator` that a file defines.
+fn methods(source: &Source) -> impl Iterator<Item = &str> {
+    let blocks = source.text.split("\nimpl Coordinator {").skip(1).filter_map(|rest| rest.split("\n}").next());
+    let signatures = blocks.flat_map(str::lines).filter(|line| line.starts_with("    pub"));
+    signatures.filter_map(|line| line.split_once("fn ")?.1.split(['(', '<']).next())
+}
+
+/// They all add methods to one type, so their imports do not show what they depend on.
+#[test]
+fn a_module_of_the_coordinator_calls_only_modules_before_it() {
+    let order = order("locks/coordinator");
+    let mut sources = sources(&["src/locks/coordinator"]);
+    sources.retain(|source| !source.is_test());
+    let position = |source: &Source| {
+        let module = source.module_in("locks/coordinator");
+        order.iter().position(|it| Some(it.as_str()) == module).unwrap_or_else(|| panic!("{module:?} is not listed"))
+    };
+
+    let mut found = BTreeSet::new();
+    for caller in &sources {
+        let code: String = caller.program().map(|(_, line)| line.trim()).collect();
+        let is_called = |method: &&str| {
+            let is_own = code.contains(&format!("fn {method}("));
+            code.contains(&format!("coordinator.{method}(")) || !is_own && code.contains(&format!("self.{method}("))
+        };
+        let later = sources.iter().filter(|callee| position(callee) > position(caller));
+        found
+            .extend(later.flat_map(methods).filter(is_called).map(|method| (order[position(caller)].as_str(), method)));
+    }
+
+    let allowed = CALLBACKS.iter().flat_map(|(module, methods)| methods.iter().map(|method| (*module, *method)));
+    assert_eq!(found, allowed.collect());
+}
+
 /// An event's default target is its module's path, which `redlock_proxy=debug` would not select in another crate.
 #[test]
 fn events_of_the_lower_crates_name_their_target() {

@@ -31,7 +31,7 @@ use super::keeping::repair::Repairable;
 use super::retry::MembershipBackoff;
 use super::{AcquireRequest, ClientPresence, Coordinator, LockSlot, NoQuorum};
 use crate::clock;
-use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::{Binding, ValidityWindow};
 use crate::limits::{REPAIR_DELAY, TAKE_OVER_TIME};
 use crate::lock::queue::Rank;
@@ -673,7 +673,7 @@ impl Grant {
             coordinator.sample_signs(self.resources(), self.started());
         }
         for KeyAttempt { resource, round, lease } in self.0.keys() {
-            coordinator.repairs.note_grant(resource, token);
+            coordinator.note_own_grant(resource, token);
             round.repair_when_complete(|| Repairable {
                 coordinator: Arc::clone(coordinator),
                 resource: resource.clone(),

@@ -45,40 +45,50 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-pub(super) use self::age::AgeQueries;
+use self::age::AgeQueries;
 use self::doubt::Doubt;
 pub use self::expiry::AdoptedLock;
-pub(super) use self::expiry::Prolonged;
-use self::expiry::about_to_expire;
-use self::key_queue::KeyGuard;
-pub(super) use self::key_queue::KeyQueues;
-pub(super) use self::last_write::LastWrite;
+use self::expiry::{Prolonged, about_to_expire};
+use self::key_queue::{KeyGuard, KeyQueues};
+use self::last_write::LastWrite;
 use self::minority::Candidates;
-pub(super) use self::outage::Outage;
+use self::outage::Outage;
 use self::patience::Patience;
-pub(super) use self::polling::Polled;
+use self::polling::Polled;
 use self::proposal::{Proposal, Proposed, Source};
-pub(super) use self::recent::Recent;
+use self::recent::Recent;
 use self::take::TakeOutcome;
 use self::unconfirmed::{Fallback, Rivalry};
 use super::acquire::Decided;
 use super::acquire::contest::{Contest, Rounds};
 use super::acquire::hints::hash_keys;
-use super::inspect::Records;
+use super::reads::Records;
 use super::reporting::holds::Releaser;
-use super::reporting::no_quorum::Outlook;
 use super::retry::MembershipBackoff;
 use super::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::adopt::{Consulted, CountChange, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
 use crate::backoff::Backoff;
-use crate::coordinator::release::WakeWaiters;
-use crate::limits::{ADOPTED_BACKOFF, ADOPTED_STALL_TIME, COUNT_CHANGE_TIME, RACE_MAX_DURATION};
+use crate::coordinator::deletes::WakeWaiters;
+use crate::limits::{ADOPTED_BACKOFF, ADOPTED_STALL_TIME, COUNT_CHANGE_TIME};
 use crate::lock::{
-    AdoptedRecord, DeleteReason, GrantState, InspectTally, KeyState, Moment, NodeSet, Owner, ReleaseVerdict, Resource,
-    Revision, SafetyBounds, Token, Ttl,
+    AdoptedRecord, Deadlines, DeleteReason, GrantState, KeyState, Moment, NodeSet, Outlook, Owner, Reading,
+    ReleaseVerdict, Resource, Revision, SafetyBounds, Token, Ttl,
 };
 use crate::primary::{NoVoteReason, SingleRound, Voters};
 use crate::protocol::CommandError;
+
+/// What a proxy knows about adopted locks, beyond its commands in flight.
+#[derive(Default)]
+pub(super) struct Adopted {
+    proposals: KeyQueues,
+    /// Likewise for the confirmations among them, and their backoff.
+    confirmations: KeyQueues,
+    last_writes: Recent<LastWrite>,
+    polled: Recent<Polled>,
+    prolonged: Prolonged,
+    age_queries: AgeQueries,
+    outage: Outage,
+}
 
 /// The result of successfully running an application's command, transaction or script on an adopted lock.
 pub struct Served {
@@ -184,14 +194,11 @@ struct Execution<'a> {
     code: &'a LockCode,
     max_ttl: Ttl,
     client: &'a ClientPresence,
-    /// The time after which the command is no longer retried, and fails because the lock is contended.
-    deadline: Moment,
+    deadlines: Deadlines,
     patience: Patience,
     doubt: Option<Box<Doubt>>,
     /// The grant whose delay after a clock step this proxy has waited out.
     held_back: Option<AdoptedRecord>,
-    /// The time after which no change of a hash lock's count starts.
-    count_deadline: Moment,
     /// Set if the latest try changes the count of a hash lock.
     count_change: Option<CountChange>,
     backoff: Backoff,
@@ -205,19 +212,25 @@ struct Execution<'a> {
     /// The guard of this proxy's mutex for the lock key, or `None` while it is not held. It is taken before the first
     /// Paxos proposal, so that this proxy's clients do not preempt each other's proposals.
     guard: Option<KeyGuard<'a>>,
+    /// `Some` once the command's WATCH of a free key has been recorded on a quorum, so that a later acquisition is
+    /// detected. Holds the registration, and the primaries that stored it.
+    registered: Option<(Registration, NodeSet)>,
+    taking: Taking,
+    /// Whether the command releases the lock, in which case it is retried even after its client has disconnected.
+    releases: bool,
+}
+
+/// What a command has found out in its attempts to take the lock.
+#[derive(Default)]
+struct Taking {
     /// The precomputed reply to give if the lock turns out to be held. `None` unless the command, like `SET NX`,
     /// depends on nothing but the key's existence.
     refusal: Option<Evaluated>,
     fallback: Option<Box<Fallback>>,
     rivalry: Rivalry,
-    /// `Some` once the command's WATCH of a free key has been recorded on a quorum, so that a later acquisition is
-    /// detected. Holds the registration, and the primaries that stored it.
-    registered: Option<(Registration, NodeSet)>,
     /// The race for the key, after a split vote.
     contest: Option<Box<Contest>>,
     has_attempted: bool,
-    /// Whether the command releases the lock, in which case it is retried even after its client has disconnected.
-    releases: bool,
 }
 
 impl<'a> Execution<'a> {
@@ -233,8 +246,11 @@ impl<'a> Execution<'a> {
             code,
             max_ttl,
             client,
-            deadline: patience.began.after(coordinator.contention_time()),
-            count_deadline: code.arrived.unwrap_or(patience.began).after(COUNT_CHANGE_TIME),
+            deadlines: Deadlines::new(
+                code.arrived.unwrap_or(patience.began),
+                patience.began,
+                coordinator.contention_time(),
+            ),
             patience,
             doubt: None,
             held_back: None,
@@ -245,12 +261,8 @@ impl<'a> Execution<'a> {
             candidates: Candidates::default(),
             read_only: NodeSet::EMPTY,
             guard: None,
-            refusal: None,
-            fallback: None,
-            rivalry: Rivalry::None,
             registered: None,
-            contest: None,
-            has_attempted: false,
+            taking: Taking::default(),
             releases: false,
         }
     }
@@ -262,7 +274,7 @@ impl<'a> Execution<'a> {
         loop {
             match tried {
                 Ok(Some(served)) => {
-                    if self.has_attempted && served.evaluated.change == KeyChange::Nothing {
+                    if self.taking.has_attempted && served.evaluated.change == KeyChange::Nothing {
                         self.count_refusal();
                     }
                     return Ok(served);
@@ -282,11 +294,9 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// An acquisition gets as long as any race, since each short hold of a rival makes it start again.
     fn is_out_of_time(&self) -> bool {
-        let now = self.coordinator.clock.now();
-        let is_racing = self.has_attempted && !self.coordinator.rules.limits_attempts();
-        now > self.deadline && !(is_racing && now.since(self.patience.began) < RACE_MAX_DURATION)
+        let is_racing = self.taking.has_attempted && !self.coordinator.rules.limits_attempts();
+        self.deadlines.is_contended(self.coordinator.clock.now(), is_racing)
     }
 
     /// Tries the ways that need no read of the command's own. Returns `Ok(None)` once it may read.
@@ -329,7 +339,7 @@ impl<'a> Execution<'a> {
             return Ok(None);
         }
         if on_own.consulted <= Consulted::Existence && on_own.change == KeyChange::Nothing {
-            self.refusal = Some(on_own);
+            self.taking.refusal = Some(on_own);
         }
         self.take(on_free).await
     }
@@ -338,28 +348,28 @@ impl<'a> Execution<'a> {
         let coordinator = self.coordinator;
         let resource = &self.code.resource;
         let read = self.read().await;
-        let state = self.state_of(&read).await;
-        if let Some(evaluated) = self.fall_back(state.as_ref()) {
+        let reading = self.reading_of(&read).await;
+        if let Some(evaluated) = self.fall_back(&reading) {
             return Ok(unchanged(evaluated));
         }
 
-        let (version, left) = match state {
-            None => return self.wait_for_conclusion(&read).await,
-            Some(KeyState::Adopted(state)) if state.is_chosen() && state.latest().is_released() => {
+        let (version, left) = match reading {
+            Reading::Undecided => return self.wait_for_conclusion(&read, Vec::new()).await,
+            Reading::OnMinority(grants) => return self.wait_for_conclusion(&read, grants).await,
+            Reading::Released(record) => {
                 // The proxy that released it may have died before it deleted the records.
-                let lock = (resource, &state.latest().token());
+                let lock = (resource, &record.token());
                 coordinator.submit_releases(read.quorum.nodes(), lock, DeleteReason::Requested, WakeWaiters::Yes);
                 return self.try_on_free().await;
             }
-            Some(KeyState::Free) => return self.try_on_free().await,
-            Some(KeyState::Adopted(state)) => return self.try_on_grant(&state, &read).await,
-            Some(KeyState::Token(token, left)) => (token, left),
-            Some(KeyState::Foreign(left)) => (Bytes::new(), left),
+            Reading::Free => return self.try_on_free().await,
+            Reading::Held(state) => return self.try_on_grant(&state, &read).await,
+            Reading::HeldOtherwise(token, left) => (token, left),
         };
         self.check_doubt(None)?;
         self.check_watch(Some(&version))?;
         let evaluated = self.evaluate(Some(&HeldKey::by_record(&version, coordinator.usable_ms(left))))?;
-        if evaluated.change == KeyChange::Release && !self.is_meant_for_token(&version) {
+        if evaluated.change == KeyChange::Release && !self.patience.precedence.may_delete(&version) {
             return Err(OUTDATED);
         }
         if evaluated.change == KeyChange::Release && !self.delete_token(&version).await? {
@@ -368,23 +378,17 @@ impl<'a> Execution<'a> {
         Ok(unchanged(evaluated))
     }
 
-    /// Returns who holds the key according to the primaries' replies in `read`, or `None` if they are inconclusive. If
-    /// the command is a WATCH that has just been recorded on the primaries, only those that stored it count.
-    async fn state_of(&mut self, read: &SingleRound<Records>) -> Option<KeyState> {
-        let Some((_, nodes)) = self.registered else {
-            return read.with(|records| KeyState::of(&records.inspect, read.quorum));
-        };
-        let state = |records: &Records| {
-            let mut inspect = InspectTally::new(read.quorum);
-            nodes.iter().for_each(|node| inspect.handle_vote(node, records.inspect.vote(node).clone()));
-            KeyState::of(&inspect, read.quorum)
-        };
-        if read.with(state).is_none() {
+    /// If the command is a WATCH that has just been recorded on the primaries, only those that stored it count.
+    async fn reading_of(&mut self, read: &SingleRound<Records>) -> Reading {
+        let deciding = self.registered.map_or(NodeSet::ALL, |(_, nodes)| nodes);
+        let reading = |records: &Records| Reading::of(&records.inspect, read.quorum, deciding);
+        if self.registered.is_some() && !read.with(reading).is_conclusive() {
             self.coordinator.await_rest(read, None).await;
         }
-        let state = read.with(state);
-        self.registered.take_if(|_| state.is_none());
-        state
+
+        let reading = read.with(reading);
+        self.registered.take_if(|_| !reading.is_conclusive());
+        reading
     }
 
     async fn try_on_free(&mut self) -> Tried {
@@ -393,8 +397,8 @@ impl<'a> Execution<'a> {
         self.check_doubt(None)?;
         self.guard = None;
         coordinator.hints.read_first.remove(hash_keys([resource]));
-        if self.rivalry == Rivalry::MetHolder {
-            self.rivalry = Rivalry::Lost;
+        if self.taking.rivalry == Rivalry::MetHolder {
+            self.taking.rivalry = Rivalry::Lost;
         }
         // Nothing is left to release, so a client that has left is no longer worth a retry.
         self.releases = false;
@@ -410,12 +414,12 @@ impl<'a> Execution<'a> {
             coordinator.check_registration(watcher, &Box::pin(coordinator.read_counters(resource)).await?)?;
         }
         let evaluated = self.evaluate(None)?;
-        if self.has_attempted && evaluated.change != KeyChange::Nothing {
+        if self.taking.has_attempted && evaluated.change != KeyChange::Nothing {
             // The votes were split: rivals that retry at the same time split them again.
             self.back_off().await?;
         }
         if evaluated.change == KeyChange::Touch {
-            self.has_attempted = true;
+            self.taking.has_attempted = true;
             let request = coordinator.adopted_request(self.code, &Bytes::new(), None, self.max_ttl)?;
             let is_done = Box::pin(coordinator.touch_adopted(&request, self.client)).await?;
             return Ok(unchanged(evaluated).filter(|_| is_done));
@@ -427,7 +431,7 @@ impl<'a> Execution<'a> {
     /// Otherwise returns that result as it is. Returns `Ok(None)` if the key must be read again.
     async fn take(&mut self, evaluated: Evaluated) -> Tried {
         let tried = self.race(evaluated).await;
-        self.contest.iter_mut().for_each(|contest| contest.leave());
+        self.taking.contest.iter_mut().for_each(|contest| contest.leave());
         tried
     }
 
@@ -437,14 +441,14 @@ impl<'a> Execution<'a> {
             let KeyChange::Take(value, asked_ms) = &evaluated.change else { return Ok(unchanged(evaluated)) };
             let mut request = self.coordinator.adopted_request(self.code, value, *asked_ms, self.max_ttl)?;
             request.start_by = self.start_by(evaluated.count_change)?;
-            let is_first = !std::mem::replace(&mut self.has_attempted, true);
+            let is_first = !std::mem::replace(&mut self.taking.has_attempted, true);
 
             let mut split = None;
             if has_turn || !self.coordinator.meets_race(&request.acquire, self.client) {
                 split = match self.coordinator.take_adopted(&request, is_first, self.client).await? {
                     TakeOutcome::Granted(lock) => return Ok(Some(Served { evaluated, lock })),
                     TakeOutcome::Held(holder) => {
-                        return Ok(self.refusal.take().or_else(|| self.lose_to(holder)).and_then(unchanged));
+                        return Ok(self.taking.refusal.take().or_else(|| self.lose_to(holder)).and_then(unchanged));
                     }
                     TakeOutcome::Lost => return Ok(None),
                     TakeOutcome::Split(rounds) => Some(rounds),
@@ -464,16 +468,15 @@ impl<'a> Execution<'a> {
     async fn settle(&mut self, request: &AcquireRequest, split: Option<&Rounds>) -> Option<Tried> {
         let coordinator = self.coordinator;
         let began = split.map_or(coordinator.clock.now(), |rounds| rounds[0].window.started);
-        let contest = self.contest.get_or_insert_with(|| Box::new(Contest::new(began)));
+        let contest = self.taking.contest.get_or_insert_with(|| Box::new(Contest::new(began)));
         let settled = match split {
             Some(rounds) => coordinator.settle(contest, request, rounds, self.client).await,
             None => coordinator.follow(contest, request, self.client).await,
         };
 
         match settled {
-            None => {
-                (coordinator.rules.limits_attempts() && coordinator.is_past(Some(self.deadline))).then_some(Ok(None))
-            }
+            None => (coordinator.rules.limits_attempts() && coordinator.is_past(Some(self.deadlines.for_rivals())))
+                .then_some(Ok(None)),
             Some(Decided::Unsettled(_, reason)) => Some(Err(Unserved::NotRun(reason))),
             Some(_) => {
                 let holder = contest.holder.take();
@@ -580,7 +583,7 @@ impl<'a> Execution<'a> {
                 let resource = &self.code.resource;
                 let record = previous.as_bytes();
                 if evaluated.as_ref().is_some_and(|evaluated| evaluated.change == KeyChange::Release) {
-                    self.coordinator.last_writes.remove(resource, previous);
+                    self.coordinator.adopted.last_writes.remove(resource, previous);
                     self.coordinator.end_polling(resource, previous);
                     self.coordinator.note_release(
                         resource,
@@ -608,7 +611,7 @@ impl<'a> Execution<'a> {
     /// must start, or fails if that has passed.
     fn start_by(&mut self, count_change: Option<CountChange>) -> Result<Option<Moment>, Unserved> {
         self.count_change = count_change;
-        let deadline = count_change.map(|_| self.count_deadline);
+        let deadline = count_change.map(|_| self.deadlines.for_counts());
         if self.coordinator.is_past(deadline) { Err(OVERDUE) } else { Ok(deadline) }
     }
 
@@ -661,12 +664,13 @@ impl<'a> Execution<'a> {
     /// has to answer with an error.
     async fn may_propose(&mut self, state: &GrantState, read: &SingleRound<Records>) -> Result<bool, Unserved> {
         if self.guard.is_none() {
-            let queues = &self.coordinator.adopted_queues;
+            let queues = &self.coordinator.adopted.proposals;
             let resource = &self.code.resource;
             self.guard = queues.try_lock(resource);
             if self.guard.is_none() {
                 // The command ahead may be waiting for slow primaries. In an outage, the next read lets this one yield.
-                let left = self.deadline.max(self.horizon(Outlook::Stall)).since(self.coordinator.clock.now());
+                let left =
+                    self.deadlines.for_rivals().max(self.horizon(Outlook::Stall)).since(self.coordinator.clock.now());
                 self.guard = timeout(left.min(ADOPTED_STALL_TIME), queues.lock(resource)).await.ok();
                 return if self.guard.is_none() && left <= ADOPTED_STALL_TIME { Err(CONTENDED) } else { Ok(false) };
             }
@@ -682,7 +686,11 @@ impl<'a> Execution<'a> {
     /// Backs off after a read that did not determine the key's state, and returns `Ok(None)` for a retry. Fails if a
     /// retry is unlikely to help: too few primaries replied, the records have stopped changing, or a membership change
     /// takes too long.
-    async fn wait_for_conclusion(&mut self, read: &SingleRound<Records>) -> Tried {
+    async fn wait_for_conclusion(
+        &mut self,
+        read: &SingleRound<Records>,
+        grants: Vec<(AdoptedRecord, Duration)>,
+    ) -> Tried {
         let answered = read.with(|records| records.inspect.answered());
         if answered.len() < read.quorum.needed() && !self.read_only.is_empty() {
             self.read_only = NodeSet::EMPTY;
@@ -693,7 +701,7 @@ impl<'a> Execution<'a> {
         if reason.is_transient() {
             return if self.membership_backoff.pause().await { Ok(None) } else { Err(Unserved::NotRun(reason)) };
         }
-        if let Some(tried) = Box::pin(self.try_on_minority(read)).await {
+        if let Some(tried) = Box::pin(self.try_on_minority(read, grants)).await {
             return tried;
         }
         if answered.len() < read.quorum.needed() || self.is_stalled(read, None, Duration::MAX) {
@@ -728,12 +736,7 @@ impl<'a> Execution<'a> {
         let coordinator = self.coordinator;
         let resource = &self.code.resource;
         let token = Token::of_record(token).map_err(CommandError::from)?;
-        // Before the release is submitted, so that no renewal follows it.
-        if let Some(held) = coordinator.leases.find(resource, &token)
-            && held.lock().lease.lose()
-        {
-            coordinator.report_break(&held, "its key was deleted");
-        }
+        coordinator.break_lease(resource, &token, "its key was deleted");
         let started = coordinator.clock.now();
         let (verdict, round) = coordinator.release_round(resource, &token).await;
         coordinator.note_release(resource, token.as_bytes(), started, verdict, Releaser::Other(self.client));

@@ -5,11 +5,96 @@
 //! `finality` keeps repairs from reviving a token that has ended.
 
 pub(super) mod extend;
-pub(super) mod finality;
+mod finality;
 pub(super) mod leases;
-pub(super) mod loss_log;
-pub(super) mod reclaim;
-pub(super) mod renewals;
+mod loss_log;
+mod reclaim;
+mod renewals;
 pub(super) mod repair;
-pub(super) mod resume;
+mod resume;
 mod restart;
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use self::leases::Leases;
+use self::loss_log::LossLog;
+use self::renewals::Renewals;
+use self::repair::Repairs;
+use super::{BoundLockView, Coordinator, SessionRules};
+use crate::lock::{Moment, Resource, Token};
+use crate::settings::LockLimits;
+
+pub(super) struct Keeping {
+    leases: Leases,
+    session_limits: SessionLimits,
+    renewals: Renewals,
+    loss_log: LossLog,
+    repairs: Repairs,
+    /// The sum of all [`Widening`](extend::Widening)s.
+    widened_by: Mutex<usize>,
+}
+
+impl Keeping {
+    pub(super) fn new(rules: &SessionRules) -> Self {
+        Self {
+            leases: Leases::default(),
+            session_limits: SessionLimits::new(rules),
+            renewals: Renewals::default(),
+            loss_log: LossLog::default(),
+            repairs: Repairs::default(),
+            widened_by: Mutex::new(0),
+        }
+    }
+}
+
+/// The limits on session locks, which can be changed at run time.
+#[derive(Debug)]
+struct SessionLimits {
+    max: AtomicUsize,
+    max_per_connection: AtomicUsize,
+}
+
+impl SessionLimits {
+    fn new(rules: &SessionRules) -> Self {
+        Self { max: rules.max.into(), max_per_connection: rules.max_per_connection.into() }
+    }
+
+    /// Returns the maximum number of session locks on this proxy.
+    fn max(&self) -> usize {
+        self.max.load(Ordering::Relaxed)
+    }
+
+    /// Returns the maximum number of session locks per connection.
+    fn max_per_connection(&self) -> usize {
+        self.max_per_connection.load(Ordering::Relaxed)
+    }
+}
+
+impl Coordinator {
+    /// Returns up to `max` locks that are bound to connections, sorted by name.
+    pub fn bound_locks(&self, max: usize) -> Vec<BoundLockView> {
+        let mut locks = self.keeping.leases.sample(max);
+        locks.sort_unstable_by(|one, other| one.resource.cmp(&other.resource));
+        locks
+    }
+
+    pub(super) fn limit_sessions(&self, limits: &LockLimits) {
+        self.keeping.session_limits.max.store(limits.session_locks, Ordering::Relaxed);
+        self.keeping.session_limits.max_per_connection.store(limits.session_locks_per_connection, Ordering::Relaxed);
+    }
+
+    /// Returns when this proxy granted a session lock.
+    pub(super) fn bound_since(&self, resource: &Resource, token: &Token) -> Option<Moment> {
+        self.keeping.leases.find(resource, token)?.granted_at()
+    }
+
+    /// Ends a session lock that another client is about to delete, so that no renewal follows the delete.
+    pub(super) fn break_lease(&self, resource: &Resource, token: &Token, reason: &str) {
+        if let Some(held) = self.keeping.leases.find(resource, token)
+            && held.lock().lease.lose()
+        {
+            self.report_break(&held, reason);
+        }
+    }
+}

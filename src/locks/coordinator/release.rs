@@ -1,24 +1,18 @@
-//! Operations that delete records: RUNLOCK, RMUNLOCK, RBREAK, and the withdrawal of failed attempts.
+//! RUNLOCK, RMUNLOCK and RBREAK.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::acquire::KeyAttempt;
+use super::deletes::WakeWaiters;
 use super::reporting::holds::Releaser;
 use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
-use crate::clock;
 use crate::lock::{
-    AdoptedRecord, DeleteReason, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Quorum, ReleaseTally,
-    ReleaseVerdict, ReleaseVote, Resource, SafetyBounds, Token,
+    AdoptedRecord, DeleteReason, InspectTally, InspectVote, LockMode, LockState, NodeSet, ReleaseTally, ReleaseVerdict,
+    Resource, Token,
 };
-use crate::log::text;
-use crate::primary::operation::ReclaimStep;
-use crate::primary::{Count, NoVoteReason, NoVoteReasons, SingleRound, Voters, operation};
-
-const LOG_TARGET: &str = "redlock_proxy::coordinator::release";
+use crate::primary::{NoVoteReason, SingleRound, Voters};
 
 /// The result of [`Coordinator::release`].
 #[derive(Debug)]
@@ -50,34 +44,6 @@ pub enum ReleasedSeveral {
     /// The number of locks that the token held and that were released.
     Released(usize),
     NoQuorum(NoQuorum),
-}
-
-/// Whether deleting a lock's records wakes the clients that wait for the lock. It must if those records may have made
-/// them see the lock as held.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WakeWaiters {
-    Yes,
-    No,
-}
-
-impl Count for ReleaseTally {
-    type Vote = ReleaseVote;
-
-    fn count(&mut self, node: NodeId, vote: ReleaseVote, _quorum: Quorum) -> bool {
-        self.handle_vote(node, vote);
-        self.poll().is_some()
-    }
-}
-
-impl SingleRound<ReleaseTally> {
-    pub(super) fn verdict(&self) -> impl Future<Output = ReleaseVerdict> {
-        self.answer(|release| release.poll().unwrap_or(ReleaseVerdict::NoQuorum))
-    }
-
-    /// Returns the primaries that gave a usable reply, and the reasons why the others did not.
-    pub(super) fn report(&self) -> (NodeSet, NoVoteReasons) {
-        (self.with(ReleaseTally::answered), self.reasons())
-    }
 }
 
 impl Coordinator {
@@ -150,7 +116,7 @@ impl Coordinator {
         by: Releaser<'_>,
     ) -> Released {
         let started = self.clock.now();
-        let is_own_grant = self.repairs.is_own_grant(&resource, &token);
+        let is_own_grant = self.is_own_grant(&resource, &token);
         let (verdict, round) = self.release_round(&resource, &token).await;
         if !is_own_grant && verdict != ReleaseVerdict::NotHeld {
             self.delete_overtaken(&resource, &token, Arc::clone(&round));
@@ -166,32 +132,6 @@ impl Coordinator {
             return Released::NotHeld;
         }
         self.make_final(&resource, &token, started).await.into()
-    }
-
-    /// Repeats a release on the members that lacked the record, since it may have overtaken another proxy's `SET` or
-    /// repair.
-    pub(super) fn delete_overtaken(
-        self: &Arc<Self>,
-        resource: &Resource,
-        token: &Token,
-        round: Arc<SingleRound<ReleaseTally>>,
-    ) {
-        let coordinator = Arc::clone(self);
-        let resource = resource.clone();
-        let token = token.clone();
-        tokio::spawn(self.clock.host(async move {
-            round.complete().await;
-            let lacking = round.with(|votes| votes.answered().without(votes.deleted()));
-            if !lacking.is_empty() {
-                tokio::time::sleep(SafetyBounds::PROMPT).await;
-                coordinator.submit_releases(
-                    lacking.iter(),
-                    (&resource, &token),
-                    DeleteReason::Requested,
-                    WakeWaiters::No,
-                );
-            }
-        }));
     }
 
     /// Continues a release whose first `round` has no verdict.
@@ -226,142 +166,6 @@ impl Coordinator {
                 return Released::NotHeld;
             }
             round = retry;
-        }
-    }
-
-    /// Deletes the lock's records that hold `token`, at the request of its holder or an operator. Waits for the verdict,
-    /// and returns it together with each primary's vote.
-    pub(super) async fn release_round(
-        &self,
-        resource: &Resource,
-        token: &Token,
-    ) -> (ReleaseVerdict, Arc<SingleRound<ReleaseTally>>) {
-        let (started, round) =
-            clock::read_once(|| (self.clock.now(), self.submit_release(resource, token, DeleteReason::Requested)));
-        let verdict = round.verdict().await;
-        self.log_release(resource, token, &round, started, verdict);
-        (verdict, round)
-    }
-
-    /// Asks all primaries to delete the lock's record if it holds `token`, and returns the object that collects their
-    /// votes.
-    pub(super) fn submit_release(
-        &self,
-        resource: &Resource,
-        token: &Token,
-        reason: DeleteReason,
-    ) -> Arc<SingleRound<ReleaseTally>> {
-        self.submit_release_within(resource, token, reason, self.rules.node_timeout)
-    }
-
-    pub(super) fn submit_release_within(
-        &self,
-        resource: &Resource,
-        token: &Token,
-        reason: DeleteReason,
-        timeout: Duration,
-    ) -> Arc<SingleRound<ReleaseTally>> {
-        self.before_delete(resource, token, reason);
-        let quorum = self.quorum();
-        let round = SingleRound::new(ReleaseTally::new(quorum), quorum);
-        let now = self.clock.now();
-        // Retry until every record requested so far must have expired.
-        let until = now.after(self.longest());
-        let notice = self.release_notice(resource);
-        let has_grace = self.set.has_grace();
-        for (id, node) in self.nodes(quorum) {
-            let mut ticket = Some(round.ticket(id));
-            if has_grace && let Some(grace) = self.grace_of(id, token) {
-                self.submit_reclaim(
-                    id,
-                    (resource, token),
-                    (grace, ReclaimStep::End(ticket.take())),
-                    self.rules.node_timeout,
-                );
-            }
-            let resource = resource.clone();
-            let token = token.clone();
-            let notice = notice.clone();
-            let release = operation::Release { resource, token, until, notice, successor: None, ticket };
-            node.submit(release.into(), timeout);
-        }
-        // Wake the head of the queue only now, so that its attempt is queued after the deletes.
-        self.queues.released(resource);
-        round
-    }
-
-    /// Precedes every delete that the coordinator submits.
-    fn before_delete(&self, resource: &Resource, token: &Token, reason: DeleteReason) {
-        tracing::trace!(target: LOG_TARGET, key = text(resource.as_bytes()), ?reason, "delete");
-        self.repairs.cancel(resource, token);
-    }
-
-    /// Deletes the records that an attempt or a lost lock may have left on `targets`.
-    pub(super) fn withdraw(
-        &self,
-        targets: NodeSet,
-        (resource, token): (&Resource, &Token),
-        reason: DeleteReason,
-        wake: WakeWaiters,
-    ) {
-        self.counters.withdrawals_sent.add(targets.len() as u64);
-        self.log_withdrawal(targets, resource, token);
-        self.submit_releases(targets.iter(), (resource, token), reason, wake);
-    }
-
-    /// After a take-over, replaces the previous token on the primaries that have not confirmed the new one. If a link
-    /// is down, this is sent when it reconnects.
-    ///
-    /// Otherwise no release would delete the old record: while the lock is held it would delay a refill, and afterwards
-    /// it would be copied by one. This must run before the client receives the grant, so that the client's release is
-    /// ordered after it.
-    pub(super) fn follow_up(&self, key: &KeyAttempt, token: &Token) {
-        for (id, found) in key.round.follow_up() {
-            let Ok(previous) = Token::of_record(found) else { continue };
-            let successor = operation::Successor { token: token.clone(), ttl: Some(key.round.window.ttl) };
-            self.replace_token(id, (&key.resource, &previous), successor);
-        }
-    }
-
-    pub(super) fn replace_token(
-        &self,
-        node: NodeId,
-        (resource, token): (&Resource, &Token),
-        successor: operation::Successor,
-    ) {
-        let release = operation::Release {
-            resource: resource.clone(),
-            token: token.clone(),
-            until: self.clock.now().after(self.longest()),
-            notice: None,
-            successor: Some(Box::new(successor)),
-            ticket: None,
-        };
-        self.nodes[node.index()].submit(release.into(), self.rules.node_timeout);
-    }
-
-    /// Deletes the lock's record, if it holds `token`, on the primaries in `targets`. Does not wait for the replies.
-    pub(super) fn submit_releases(
-        &self,
-        targets: impl Iterator<Item = NodeId>,
-        (resource, token): (&Resource, &Token),
-        reason: DeleteReason,
-        wake: WakeWaiters,
-    ) {
-        self.before_delete(resource, token, reason);
-        let now = self.clock.now();
-        // Retry until every record requested so far must have expired.
-        let until = now.after(self.longest());
-        let notice = if wake == WakeWaiters::Yes { self.release_notice(resource) } else { None };
-        for id in targets {
-            let resource = resource.clone();
-            let token = token.clone();
-            let notice = notice.clone();
-            let release = operation::Release { resource, token, until, notice, successor: None, ticket: None };
-            self.nodes[id.index()].submit(release.into(), self.rules.node_timeout);
-        }
-        if wake == WakeWaiters::Yes {
-            self.queues.released(resource);
         }
     }
 }
@@ -403,12 +207,7 @@ impl Coordinator {
                 Released::NotHeld
             };
         };
-        // End the lease before submitting anything, so that no renewal is queued after the release.
-        if let Some(held) = self.leases.find(&resource, &token)
-            && held.lock().lease.lose()
-        {
-            self.report_break(&held, "it was broken by RBREAK");
-        }
+        self.break_lease(&resource, &token, "it was broken by RBREAK");
         let released = if found.mode == Some(LockMode::Exclusive) && found.inspect.holder().is_none() {
             self.break_blocked(&resource, token, client).await
         } else {

@@ -3,16 +3,13 @@
 //! Requests wait in its sockets meanwhile, so one that is read just afterwards may be as old as the stall. Its client may
 //! have given up long ago, and have repeated it through another proxy.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-use futures_util::future::join;
-use tokio::time::sleep;
 
 use super::{ClientPresence, Coordinator};
 use crate::lock::Moment;
 
-const HEARTBEAT: Duration = Duration::from_millis(100);
+pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
 /// A longer gap between two heartbeats is a stall.
 const LONGEST_GAP: Duration = Duration::from_millis(300);
 /// The number of punctual heartbeats after which the requests that waited have been read.
@@ -36,7 +33,7 @@ struct Stall {
 }
 
 impl Stalls {
-    fn beat(&self, now: Moment) {
+    pub(super) fn beat(&self, now: Moment) {
         let mut beats = self.lock();
         if let Some(stall) = beats.stall.as_mut().filter(|stall| stall.ended.is_none()) {
             stall.beats_left -= 1;
@@ -67,18 +64,6 @@ impl Heartbeats {
 }
 
 impl Coordinator {
-    /// Notices stalls of this process and of the quorum, and answers the proxies that have had one. Never returns.
-    pub async fn watch_for_stalls(self: Arc<Self>) {
-        let heartbeat = async {
-            loop {
-                self.stalls.beat(self.clock.now());
-                self.check_outage();
-                sleep(HEARTBEAT).await;
-            }
-        };
-        join(heartbeat, self.answer_proxies()).await;
-    }
-
     /// Returns the earliest arrival of the command that `client` `began`, if a stall of this process may have delayed it.
     pub(super) fn arrival_before_stall(&self, client: &ClientPresence, began: Moment) -> Option<Moment> {
         let read_at = client.last_input().map_or(began, |last| last.min(began));

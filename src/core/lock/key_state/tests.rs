@@ -1,48 +1,7 @@
 //! Tables of reads, and every read of up to five primaries against the definition.
 
-use super::super::name::{Owner, Token};
+use super::super::tests_support::{read, record};
 use super::*;
-
-/// Returns the stored value that `letter` stands for in these tests, or `None` for any other letter.
-///
-/// `a`: a newly acquired adopted lock. `p`: the same, with a ballot promised. `c`: confirmed. `r`: renewed. `x`:
-/// released. `b`: another client's acquisition with the same value. `l`: that value's record as version 0.3 writes it.
-/// `t`: a token of RLOCK. `?`: the blocker for `a`.
-fn record(letter: char) -> Option<Bytes> {
-    let bytes = |token: Token| Bytes::copy_from_slice(token.as_bytes());
-    let sign = |byte| bytes(Token::sign(Some(&Owner::of_value("1").expect("short")), [byte; 20]));
-    let take = AdoptedRecord::parse(&sign(1)).expect("a value's record");
-    Some(match letter {
-        'a' => sign(1),
-        'p' => bytes(take.promising(1).token()),
-        'c' => bytes(take.confirmed(1).token()),
-        'r' => bytes(take.written(b"1", 2).token()),
-        'x' => bytes(take.released(3).token()),
-        '?' => bytes(take.blocker().token()),
-        'b' => sign(2),
-        'l' => format!("1:{}", "E".repeat(40)).into(),
-        't' => bytes(Token::sign(None, [4; 20])),
-        _ => return None,
-    })
-}
-
-/// Builds the result of reading a key, from one letter per primary: a [`record`], `s` a shared lock, `f` free, `.` no
-/// reply. The key on the nth primary lives for n × 100 ms.
-fn read(letters: &str) -> (InspectTally, Quorum) {
-    let quorum = Quorum::majority(letters.len()).expect("1 to 9");
-    let mut inspect = InspectTally::new(quorum);
-    for ((node, letter), number) in quorum.nodes().zip(letters.chars()).zip(1..) {
-        let left = Some(Duration::from_millis(100 * number));
-        let vote = match (record(letter), letter) {
-            (Some(record), _) => InspectVote::Held(Holder::Value(record), left),
-            (None, 's') => InspectVote::Held(Holder::Shared, left),
-            (None, 'f') => InspectVote::Free,
-            (None, _) => continue,
-        };
-        inspect.handle_vote(node, vote);
-    }
-    (inspect, quorum)
-}
 
 fn observe(letters: &str) -> Option<KeyState> {
     let (inspect, quorum) = read(letters);

@@ -14,7 +14,7 @@ use super::rivals::{Entrant, Winner};
 use super::round::AcquireRound;
 use super::{Attempt, Decided};
 use crate::backoff::Backoff;
-use crate::coordinator::inspect::Records;
+use crate::coordinator::reads::Records;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
 use crate::lock::{

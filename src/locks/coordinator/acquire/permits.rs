@@ -27,7 +27,7 @@ use super::round::AcquireRound;
 use super::{Attempt, Decided};
 use crate::backoff::Backoff;
 use crate::coordinator::acquire::AttemptOptions;
-use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum, Resources};
 use crate::limits::{NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_RETRY_TIME, PERMIT_SCAN_PAUSE};
 use crate::lock::{

@@ -25,7 +25,7 @@ use crate::limits::{ADOPTED_CACHED_BYTES, ADOPTION_MESSAGES, RECONNECT_MAX};
 use crate::lock::{AdoptedRecord, Moment, Resource};
 
 #[derive(Default)]
-pub(in crate::coordinator) struct AgeQueries {
+pub(super) struct AgeQueries {
     count: AtomicU64,
     open: DashMap<u64, mpsc::Sender<Answer>>,
     /// Each question arrives through every primary.
@@ -51,7 +51,7 @@ impl Coordinator {
             return written <= limit;
         }
 
-        let queries = &self.age_queries;
+        let queries = &self.adopted.age_queries;
         let id = self.rules.sender.wrapping_add(queries.count.fetch_add(1, Ordering::Relaxed));
         let (sender, mut answers) = mpsc::channel(1);
         queries.open.insert(id, sender);
@@ -81,17 +81,17 @@ impl Coordinator {
 
     /// Passes the other proxies' messages that the engine does not handle to `inbox`, unless it is full.
     pub fn forward_messages(&self, inbox: mpsc::Sender<(u64, Bytes)>) {
-        self.age_queries.others.get_or_init(|| inbox);
+        self.adopted.age_queries.others.get_or_init(|| inbox);
     }
 
     /// Never returns.
-    pub(in crate::coordinator) async fn answer_proxies(&self) {
+    pub(super) async fn answer_proxies(&self) {
         let (sender, mut inbox) = mpsc::channel(ADOPTION_MESSAGES);
         self.hear_proxies(sender);
         while let Some((sender, message)) = inbox.recv().await {
             if message.starts_with(b"age") {
                 self.receive_age(&message);
-            } else if let Some(others) = self.age_queries.others.get() {
+            } else if let Some(others) = self.adopted.age_queries.others.get() {
                 let _ = others.try_send((sender, message));
             }
         }
@@ -107,21 +107,21 @@ impl Coordinator {
         if kind == b"age" {
             let answer =
                 Answer { asked: Moment::from_micros(asked), received: now, age: Duration::from_micros(content) };
-            return self.age_queries.open.get(&id)?.try_send(answer).ok();
+            return self.adopted.age_queries.open.get(&id)?.try_send(answer).ok();
         }
 
         let resource = Resource::new(words.next()?, ADOPTED_CACHED_BYTES).ok()?;
         let age = now.since(self.written_at(&resource, content)?);
         let question = xxh64(message, 0);
-        if !self.age_queries.answered.contains(question) {
-            self.age_queries.answered.insert(question);
+        if !self.adopted.age_queries.answered.contains(question) {
+            self.adopted.age_queries.answered.insert(question);
             self.tell_proxies(format!("age {id} {asked} {}", age.as_micros()).into());
         }
         Some(())
     }
 
     fn written_at(&self, resource: &Resource, version: u64) -> Option<Moment> {
-        let (last, written) = self.last_writes.find_dated(resource, self.clock.now())?;
+        let (last, written) = self.adopted.last_writes.find_dated(resource, self.clock.now())?;
         (hash_version(&last.record) == version).then_some(written)
     }
 }

@@ -16,11 +16,10 @@ use super::patience::Answers;
 use super::proposal::is_split;
 use crate::adopt::LockCode;
 use crate::coordinator::acquire::AttemptOptions;
-use crate::coordinator::reporting::no_quorum::Outlook;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, Coordinator, Grant, NoQuorum, ValidityWindow};
 use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_EXTENSIONS, ADOPTED_MARGIN_MAX_MS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{AdoptedRecord, Confirmed, GrantState, Moment, NodeSet, Resource, Revision, Token, Ttl};
+use crate::lock::{AdoptedRecord, Confirmed, GrantState, Moment, NodeSet, Outlook, Resource, Revision, Token, Ttl};
 use crate::primary::WallClock;
 use crate::protocol::CommandError;
 
@@ -88,7 +87,7 @@ impl AdoptedLock {
 /// The versions to which this proxy has given more than the usual margin, with the requested ttl and the time of the write.
 /// Each is kept for as long as `PTTL` would exceed that ttl, and then until the reads from that time are answered.
 #[derive(Debug, Default)]
-pub(in crate::coordinator) struct Prolonged(Arc<DashMap<Bytes, (u64, Moment)>>);
+pub(super) struct Prolonged(Arc<DashMap<Bytes, (u64, Moment)>>);
 
 impl Prolonged {
     fn insert(&self, version: Bytes, lock: &AdoptedLock, read_time: Duration) {
@@ -155,7 +154,7 @@ impl Coordinator {
 
     /// Returns the ttl that clients see for a grant.
     pub(super) fn shown_ms(&self, state: &GrantState) -> u64 {
-        let asked_ms = self.prolonged.0.get(&state.latest().version_id()).map_or(u64::MAX, |entry| entry.0);
+        let asked_ms = self.adopted.prolonged.0.get(&state.latest().version_id()).map_or(u64::MAX, |entry| entry.0);
         self.usable_ms(state.left()).min(asked_ms)
     }
 
@@ -165,7 +164,7 @@ impl Coordinator {
         let window = grant.0.key.round.window;
         if let Some(record) = AdoptedRecord::of_token(grant.token()) {
             let round = WriteRound::Take(Arc::clone(&grant.0.key.round));
-            self.last_writes.insert(grant.resource(), LastWrite { record, window, round }, self.clock.now());
+            self.adopted.last_writes.insert(grant.resource(), LastWrite { record, window, round }, self.clock.now());
         }
         self.prolong(AdoptedLock { grant, window, expiry, renewed_on: NodeSet::EMPTY }).await
     }
@@ -235,7 +234,7 @@ impl Coordinator {
             if self.is_applied(&round, None).await {
                 extensions += 1;
                 lock.window = self.window(now, ttl);
-                self.last_writes.update(lock.grant.resource(), &record, |last| last.window = lock.window);
+                self.adopted.last_writes.update(lock.grant.resource(), &record, |last| last.window = lock.window);
                 self.note_extension(lock.grant.resource().as_bytes(), record.as_bytes(), lock.confirmed());
                 continue;
             }
@@ -257,7 +256,7 @@ impl Coordinator {
         if lock.window.ttl.as_millis() > self.rules.drift.life_for(expiry.asked_ms, ADOPTED_ACQUIRE_MS)
             && let Some(record) = AdoptedRecord::of_token(lock.grant.token())
         {
-            self.prolonged.insert(record.version_id(), &lock, self.rules.node_timeout);
+            self.adopted.prolonged.insert(record.version_id(), &lock, self.rules.node_timeout);
         }
         if is_whole { Ok(Some(lock)) } else { Err(lock.too_late()) }
     }

@@ -10,7 +10,7 @@ use crate::lock::Resource;
 /// One FIFO mutex per lock key, which serializes this proxy's Paxos proposals for it. An entry exists only while its
 /// mutex is held or awaited.
 #[derive(Debug, Default)]
-pub(in crate::coordinator) struct KeyQueues(DashMap<Resource, Arc<Mutex<()>>>);
+pub(super) struct KeyQueues(DashMap<Resource, Arc<Mutex<()>>>);
 
 /// Holds the mutex of a key until it is dropped.
 pub(super) struct KeyGuard<'a> {

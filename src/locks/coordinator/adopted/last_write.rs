@@ -18,7 +18,7 @@ use crate::primary::SingleRound;
 
 /// A record that this proxy has written on a quorum.
 #[derive(Clone)]
-pub(in crate::coordinator) struct LastWrite {
+pub(super) struct LastWrite {
     pub(super) record: AdoptedRecord,
     pub(super) window: ValidityWindow,
     pub(super) round: WriteRound,
@@ -82,7 +82,7 @@ impl Execution<'_> {
         else {
             return Ok(None);
         };
-        self.guard = coordinator.adopted_queues.try_lock(resource);
+        self.guard = coordinator.adopted.proposals.try_lock(resource);
         if self.guard.is_none() {
             return Ok(None);
         }
@@ -90,7 +90,7 @@ impl Execution<'_> {
         let start_by = self.start_by(evaluated.count_change)?;
         match coordinator.propose(resource, &state, Source::LastWrite(&last.round, now), proposal, start_by).await? {
             Proposed::Lost => {
-                coordinator.last_writes.remove(resource, &last.record);
+                coordinator.adopted.last_writes.remove(resource, &last.record);
                 self.guard = None;
                 Ok(None)
             }

@@ -19,10 +19,10 @@ use super::proposal::Proposed;
 use super::{Execution, OUTDATED, Tried, unchanged};
 use crate::adopt::{Evaluated, HeldKey, KeyChange};
 use crate::coordinator::acquire::contest::record_id;
-use crate::coordinator::inspect::Records;
 use crate::coordinator::keeping::repair::{Repairable, complete_or};
-use crate::limits::{REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{AdoptedRecord, KeyState, Moment, Revision, SafetyBounds};
+use crate::coordinator::reads::Records;
+use crate::limits::REPAIR_DELAY;
+use crate::lock::{AdoptedRecord, Moment, Revision, SafetyBounds};
 use crate::primary::SingleRound;
 
 /// The grants that a command has found on a minority.
@@ -30,7 +30,6 @@ use crate::primary::SingleRound;
 pub(super) struct Candidates {
     /// Each one's ID, and when it was first seen.
     seen: Vec<(u64, Moment)>,
-    give_up: Option<Moment>,
 }
 
 impl Candidates {
@@ -41,9 +40,12 @@ impl Candidates {
 
 impl Execution<'_> {
     /// Takes an inconclusive read. Returns `None` if it shows no such grant, or if waiting has not helped.
-    pub(super) async fn try_on_minority(&mut self, read: &SingleRound<Records>) -> Option<Tried> {
+    pub(super) async fn try_on_minority(
+        &mut self,
+        read: &SingleRound<Records>,
+        mut grants: Vec<(AdoptedRecord, Duration)>,
+    ) -> Option<Tried> {
         let now = self.coordinator.clock.now();
-        let mut grants = read.with(|records| KeyState::candidates(&records.inspect, read.quorum));
         if grants.is_empty() {
             return None;
         }
@@ -54,11 +56,9 @@ impl Execution<'_> {
             return Some(tried);
         }
 
-        let give_up = *self.candidates.give_up.get_or_insert(now.after(RESCUE_TIME));
-        if now > give_up {
+        if !self.deadlines.await_rescue(now) {
             return None;
         }
-        self.deadline = self.deadline.max(give_up.after(self.coordinator.contention_time()));
         if grants.is_empty() {
             sleep(self.backoff.next_delay().min(REPAIR_DELAY / 2)).await;
             return Some(self.check_client().map(|()| None));

@@ -5,19 +5,20 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures_util::future::join;
 use tokio::time::sleep;
 use xxhash_rust::xxh64::xxh64;
 
 use super::Execution;
 use crate::adopt::KeyChange;
 use crate::coordinator::acquire::hints::{HashCache, hash_keys};
-use crate::coordinator::reporting::no_quorum::Outlook;
+use crate::coordinator::stalls::HEARTBEAT;
 use crate::coordinator::{ClientPresence, Coordinator};
 use crate::limits::{ADOPTED_STALL_TIME, BACKGROUND_RELEASE_BYTES, RECONNECT_MAX};
-use crate::lock::{AdoptedRecord, Moment};
+use crate::lock::{AdoptedRecord, Moment, Outlook};
 
 #[derive(Default)]
-pub(in crate::coordinator) struct Outage {
+pub(super) struct Outage {
     since: Mutex<Option<Moment>>,
     /// The acquisitions that have failed in it.
     failed_takes: HashCache,
@@ -26,11 +27,23 @@ pub(in crate::coordinator) struct Outage {
 }
 
 impl Coordinator {
+    /// Notices stalls of this process and of the quorum, and answers the proxies that have had one. Never returns.
+    pub async fn watch_for_stalls(self: Arc<Self>) {
+        let heartbeat = async {
+            loop {
+                self.stalls.beat(self.clock.now());
+                self.check_outage();
+                sleep(HEARTBEAT).await;
+            }
+        };
+        join(heartbeat, self.answer_proxies()).await;
+    }
+
     /// Returns since when too few primaries have been voting. It is as exact as it is called often.
-    pub(in crate::coordinator) fn check_outage(&self) -> Option<Moment> {
+    fn check_outage(&self) -> Option<Moment> {
         let quorum = self.quorum();
         let voting = self.nodes(quorum).filter(|(_, node)| node.round_trip().is_some()).count();
-        let mut since = self.outage.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.adopted.outage.since.lock().unwrap_or_else(PoisonError::into_inner);
         *since = (voting < quorum.needed()).then(|| since.unwrap_or_else(|| self.clock.now()));
         *since
     }
@@ -42,14 +55,14 @@ impl Execution<'_> {
         if let Some(outage) = self.coordinator.check_outage()
             && let Ok(KeyChange::Take(value, _)) = self.evaluate(None).map(|on_free| on_free.change)
         {
-            self.coordinator.outage.failed_takes.insert(self.hash_take(&value, outage));
+            self.coordinator.adopted.outage.failed_takes.insert(self.hash_take(&value, outage));
             self.client.pipeline.failed_take.store(self.hash_take(b"", outage), Ordering::Relaxed);
         }
     }
 
     /// Returns whether the command has yielded, and so must stop waiting for a quorum.
     pub(super) fn try_yield(&self) -> bool {
-        if self.patience.is_answered {
+        if self.patience.precedence.is_answered {
             return false;
         }
 
@@ -80,7 +93,8 @@ impl Execution<'_> {
             return self.client.pipeline.failed_take.load(Ordering::Relaxed) == self.hash_take(b"", outage);
         }
 
-        let has_failed = |value: &[u8]| self.coordinator.outage.failed_takes.contains(self.hash_take(value, outage));
+        let has_failed =
+            |value: &[u8]| self.coordinator.adopted.outage.failed_takes.contains(self.hash_take(value, outage));
         self.code.arguments().any(|value| has_failed(value) && self.change_of(value) == KeyChange::Release)
     }
 
@@ -129,12 +143,12 @@ impl Execution<'_> {
 
         let coordinator = Arc::clone(self.coordinator);
         let size = size_of_val(&release) + self.code.size();
-        let fits = coordinator.outage.background_bytes.fetch_add(size, Ordering::Relaxed) + size <= limit;
+        let fits = coordinator.adopted.outage.background_bytes.fetch_add(size, Ordering::Relaxed) + size <= limit;
         tokio::spawn(self.coordinator.clock.host(async move {
             if fits {
                 release.await;
             }
-            coordinator.outage.background_bytes.fetch_sub(size, Ordering::Relaxed);
+            coordinator.adopted.outage.background_bytes.fetch_sub(size, Ordering::Relaxed);
         }));
     }
 

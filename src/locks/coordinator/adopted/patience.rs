@@ -15,12 +15,13 @@ use tokio::time::{sleep, timeout};
 
 use super::{Execution, LastWrite, Served, Unserved};
 use crate::adopt::{HeldKey, KeyChange, LockCode};
-use crate::coordinator::inspect::Records;
 use crate::coordinator::keeping::extend::Widening;
-use crate::coordinator::reporting::no_quorum::Outlook;
+use crate::coordinator::reads::Records;
 use crate::coordinator::{ClientPresence, Coordinator, NoQuorum};
-use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME, ADOPTED_STALL_TIME, RECONNECT_MAX, REPAIR_DELAY};
-use crate::lock::{AdoptedRecord, KeyState, Moment, NodeSet, ReleaseTally, SafetyBounds};
+use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME, RECONNECT_MAX, REPAIR_DELAY};
+use crate::lock::{
+    AdoptedRecord, Intent, KeyState, Moment, NodeSet, Outlook, Permission, Precedence, ReleaseTally, SafetyBounds,
+};
 use crate::primary::{Count, SingleRound};
 
 /// A tally that knows which primaries have given a usable reply.
@@ -46,34 +47,23 @@ pub(super) struct Patience {
     pub(super) began: Moment,
     /// Earlier than `began` if the command has waited behind a slow one.
     arrived: Moment,
-    is_delayed: bool,
-    /// Whether this is a release that goes on after its reply.
-    pub(super) is_answered: bool,
     has_read: bool,
-    /// The records that the key had before the delay.
-    early: Vec<AdoptedRecord>,
-    /// Likewise, of locks that are not adopted ones.
-    early_tokens: Vec<Bytes>,
+    pub(super) precedence: Precedence,
     /// The ttl that this proxy last gave the lock.
     ttl: Option<Duration>,
 }
 
 impl Patience {
     pub(super) fn after_reply(&self) -> Self {
-        Self { is_delayed: true, is_answered: true, ..self.clone() }
-    }
-
-    fn note_early(&mut self, value: Bytes) {
-        match AdoptedRecord::parse(&value) {
-            Some(record) if !self.early.contains(&record) => self.early.push(record),
-            None if !self.early_tokens.contains(&value) => self.early_tokens.push(value),
-            _ => {}
-        }
+        let mut after = self.clone();
+        after.precedence.is_delayed = true;
+        after.precedence.is_answered = true;
+        after
     }
 
     /// Whether this proxy has granted or renewed the grant of `record`.
     pub(super) fn has_written(&self, record: &AdoptedRecord) -> bool {
-        self.ttl.is_some() && self.early.first().is_some_and(|last| last.grant() == record.grant())
+        self.ttl.is_some() && self.precedence.records().first().is_some_and(|last| last.grant() == record.grant())
     }
 }
 
@@ -85,7 +75,7 @@ impl Coordinator {
         client: &ClientPresence,
     ) -> (Patience, Option<LastWrite>) {
         let began = self.clock.now();
-        let mut last_write = self.last_writes.find_dated(&code.resource, began);
+        let mut last_write = self.adopted.last_writes.find_dated(&code.resource, began);
         if let Some(arrived) = self.arrival_before_stall(client, began)
             && client.has_left_by_now().await
         {
@@ -102,22 +92,19 @@ impl Coordinator {
         }
 
         let last_write = last_write.map(|(last, _)| last);
+        let mut precedence = Precedence::default();
+        precedence.is_delayed = is_delayed;
+        if let Some(last) = &last_write {
+            precedence.note_record(last.record.clone());
+        }
         let patience = Patience {
             began,
             arrived: if is_delayed { read_at } else { began },
-            is_delayed,
-            is_answered: false,
             has_read: false,
-            early: last_write.iter().map(|last| last.record.clone()).collect(),
-            early_tokens: Vec::new(),
+            precedence,
             ttl: last_write.as_ref().map(|last| last.window.ttl.as_duration()),
         };
         (patience, last_write)
-    }
-
-    /// Returns how long a request on an adopted lock waits for its vote.
-    pub(in crate::coordinator) fn late_timeout(&self) -> Duration {
-        self.rules.node_timeout.max(SafetyBounds::ROUND)
     }
 
     /// Returns how long a command is retried because of its rivals.
@@ -173,17 +160,17 @@ impl Execution<'_> {
         };
 
         self.note_stall().await;
-        if !self.patience.is_delayed {
+        if !self.patience.precedence.is_delayed {
             for value in read.with(|records| records.inspect.values()) {
-                self.patience.note_early(value);
+                self.patience.precedence.note_older(value);
             }
         }
         if is_decided || read.with(Answers::answered).len() >= read.quorum.needed() {
             return read;
         }
 
-        coordinator.await_verdict(&read, self.code.counts().then_some(self.count_deadline)).await;
-        self.patience.is_delayed |= is_slow();
+        coordinator.await_verdict(&read, self.code.counts().then_some(self.deadlines.for_counts())).await;
+        self.patience.precedence.is_delayed |= is_slow();
 
         // Between replies that are far apart, a repair may have restored one record and another may have expired.
         if is_slow() && read.with(|records| KeyState::of(&records.inspect, read.quorum)) == Some(KeyState::Free) {
@@ -200,7 +187,7 @@ impl Execution<'_> {
         let is_retry = std::mem::replace(&mut self.patience.has_read, true);
 
         if has_stalled || (has_stepped || is_retry) && self.client.has_left_by_now().await {
-            self.patience.is_delayed |= self.client.has_left_by_now().await || !self.is_recent();
+            self.patience.precedence.is_delayed |= self.client.has_left_by_now().await || !self.is_recent();
         }
     }
 
@@ -226,9 +213,8 @@ impl Execution<'_> {
     }
 
     pub(super) fn note_delay(&mut self) {
-        self.patience.is_delayed = true;
-        let deadline = self.coordinator.clock.now().after(self.coordinator.contention_time());
-        self.deadline = self.deadline.max(deadline.min(self.horizon(Outlook::Stall)));
+        self.patience.precedence.is_delayed = true;
+        self.deadlines.handle_delay(self.coordinator.clock.now(), self.horizon(Outlook::Stall));
     }
 
     /// Pauses after a try that found no quorum and had no effect. Returns whether to try again.
@@ -242,7 +228,7 @@ impl Execution<'_> {
         let pause = (now.since(self.patience.began) / 4).clamp(ADOPTED_BACKOFF, RECONNECT_MAX);
         // After a stall, a link may have to reconnect before it votes.
         let outlook = match reason.outlook() {
-            Outlook::Outage if self.patience.is_delayed => Outlook::Stall,
+            Outlook::Outage if self.patience.precedence.is_delayed => Outlook::Stall,
             outlook => outlook,
         };
         if now.after(pause) >= self.horizon(outlook) || self.try_yield() {
@@ -263,14 +249,7 @@ impl Execution<'_> {
 
     /// Returns until when the command waits for a quorum.
     pub(super) fn horizon(&self, outlook: Outlook) -> Moment {
-        let wait = match outlook {
-            Outlook::Stall | Outlook::Outage if self.may_be_holders() => self.lock_lifetime(),
-            Outlook::Stall => ADOPTED_STALL_TIME,
-            Outlook::Outage | Outlook::Lasting => Duration::ZERO,
-        };
-
-        let horizon = self.patience.began.after(wait);
-        if self.code.counts() { horizon.min(self.count_deadline) } else { horizon }
+        self.deadlines.horizon(outlook, self.may_be_holders().then(|| self.lock_lifetime()), self.code.counts())
     }
 
     /// Whether the command may come from the lock's holder: it would change a known record, or writes without taking the lock.
@@ -288,29 +267,24 @@ impl Execution<'_> {
 
     /// Returns for how long the lock that the command is meant for can be alive.
     fn lock_lifetime(&self) -> Duration {
-        let Patience { early, ttl, .. } = &self.patience;
+        let early = self.patience.precedence.records();
         let is_last_write = early.iter().all(|it| it.grant() == early[0].grant());
 
-        match ttl {
-            Some(ttl) if is_last_write && self.targets().next().is_some() => *ttl,
+        match self.patience.ttl {
+            Some(ttl) if is_last_write && self.targets().next().is_some() => ttl,
             _ => self.coordinator.longest(),
         }
     }
 
     /// Whether the command may make `change` to the grant of `record`, which must not be a later one than it was meant for.
     pub(super) async fn is_meant_for(&mut self, record: &AdoptedRecord, change: &KeyChange) -> bool {
-        if !self.patience.is_delayed {
-            return true;
+        let intent =
+            Intent { releases: *change == KeyChange::Release, names_holder: self.names_holder_of(record, change) };
+        match self.patience.precedence.may_change(record, intent) {
+            Permission::Granted => true,
+            Permission::Refused => false,
+            Permission::IfOlder => self.is_older(record).await,
         }
-
-        let mut known = self.patience.early.iter().filter(|early| early.grant() == record.grant());
-        if self.patience.is_answered {
-            // The client may since have taken or renewed the lock with the same value.
-            let is_unchanged = known.any(|early| early.version() == record.version());
-            return *change == KeyChange::Release && (is_unchanged || self.is_older(record).await);
-        }
-
-        known.next().is_some() || self.names_holder_of(record, change) || self.is_older(record).await
     }
 
     /// Whether the command compares the value, and that settles it: no earlier grant had that value, or the change cannot harm
@@ -332,14 +306,9 @@ impl Execution<'_> {
         self.guard = None;
         let is_older = Box::pin(self.coordinator.was_written_by(&self.code.resource, record, self.arrival())).await;
         if is_older {
-            self.patience.early.push(record.clone());
+            self.patience.precedence.note_record(record.clone());
         }
         is_older
-    }
-
-    /// Whether the command may delete a lock that is not an adopted one.
-    pub(super) fn is_meant_for_token(&self, token: &Bytes) -> bool {
-        !self.patience.is_delayed || self.patience.early_tokens.contains(token)
     }
 
     /// Whether rivals alone could have delayed the command for as long.
@@ -354,7 +323,7 @@ impl Execution<'_> {
 
     /// Returns the records from before the delay that the command would change.
     pub(super) fn targets(&self) -> impl Iterator<Item = &AdoptedRecord> {
-        self.patience.early.iter().filter(|record| self.changes(record.value()))
+        self.patience.precedence.records().iter().filter(|record| self.changes(record.value()))
     }
 
     /// Whether the command would change a lock that has this value.

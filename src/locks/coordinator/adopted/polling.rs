@@ -21,7 +21,7 @@ const MEMORY: Duration = Duration::from_secs(3);
 
 /// A grant that has recently refused an attempt.
 #[derive(Clone)]
-pub(in crate::coordinator) struct Polled {
+pub(super) struct Polled {
     reads: Arc<SharedReads>,
     refused: Moment,
 }
@@ -48,7 +48,7 @@ impl Entry for Polled {
 impl Coordinator {
     /// Lets the attempts that wait for a shared read of `record`'s grant go ahead.
     pub(super) fn end_polling(&self, resource: &Resource, record: &AdoptedRecord) {
-        if let Some(polled) = self.polled.remove(resource, record) {
+        if let Some(polled) = self.adopted.polled.remove(resource, record) {
             polled.reads.held.close();
         }
     }
@@ -77,7 +77,7 @@ impl Coordinator {
                     return None;
                 }
             }
-            self.polled.update(resource, &reads.holder, |polled| polled.refused = arrived);
+            self.adopted.polled.update(resource, &reads.holder, |polled| polled.refused = arrived);
         }
         Some(latest.1.clone())
     }
@@ -86,9 +86,9 @@ impl Coordinator {
 impl Execution<'_> {
     /// Notes that `state`, which was read at `asked`, has left the command without effect.
     pub(super) fn note_refusal(&self, state: &GrantState, asked: Moment) {
-        let polled = &self.coordinator.polled;
+        let polled = &self.coordinator.adopted.polled;
         let resource = &self.code.resource;
-        if !self.has_attempted || !self.code.counts() {
+        if !self.taking.has_attempted || !self.code.counts() {
             return;
         }
 
@@ -106,7 +106,8 @@ impl Execution<'_> {
         let coordinator = self.coordinator;
         let resource = &self.code.resource;
         let arrived = coordinator.clock.now();
-        let polled = coordinator.polled.find(resource, arrived).filter(|it| !self.changes(it.record().value()))?;
+        let polled =
+            coordinator.adopted.polled.find(resource, arrived).filter(|it| !self.changes(it.record().value()))?;
         // Among short holds, a read would only delay the attempt.
         if polled.refused.since(polled.reads.since) < 4 * coordinator.round_trip() {
             return None;
@@ -116,7 +117,7 @@ impl Execution<'_> {
         let is_refusal = |evaluated: &Evaluated| state.is_chosen() && evaluated.change == KeyChange::Nothing;
         let evaluated =
             self.refusal_by_grant(&state).or_else(|| self.evaluate_grant(&state).ok()?.filter(is_refusal))?;
-        self.has_attempted = true;
+        self.taking.has_attempted = true;
         unchanged(evaluated)
     }
 }

@@ -20,9 +20,9 @@ use super::patience::Answers;
 use super::watch::Notified;
 use crate::backoff::Backoff;
 use crate::clock::Clock;
-use crate::coordinator::inspect::Records;
+use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::keeping::repair::Repairable;
-use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::reads::Records;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{Coordinator, NoQuorum, ValidityWindow};
 use crate::limits::{ADOPTED_BACKOFF, DRIFT_MARGIN_MS, REPAIR_PROPOSALS, ROUND_MAX_DURATION};
@@ -210,7 +210,8 @@ impl Coordinator {
                 let Ok(Some(round)) = self.accept(resource, &record, ttl, basis).await else {
                     return Ok(Proposed::Lost);
                 };
-                self.last_writes
+                self.adopted
+                    .last_writes
                     .update(resource, latest, |last| (last.record, last.round) = (record, WriteRound::Accept(round)));
                 if is_overdue { Proposed::Lost } else { Proposed::Chosen(None) }
             }
@@ -276,7 +277,7 @@ impl Coordinator {
             Ok(Some(round)) => {
                 let renewed_on = round.with(|votes| votes.applied);
                 let last = LastWrite { record: record.clone(), window, round: WriteRound::Accept(round) };
-                self.last_writes.insert(resource, last, window.started);
+                self.adopted.last_writes.insert(resource, last, window.started);
                 self.finish_renewal(resource, record, renewed_on, (window, expiry)).await
             }
             Ok(None) => Proposed::Lost,
@@ -310,7 +311,7 @@ impl Coordinator {
         let mut backoff = Backoff::new(ADOPTED_BACKOFF);
         let mut unchanged = None;
         for _ in 0..REPAIR_PROPOSALS {
-            let turn = self.adopted_queues.lock(resource).await;
+            let turn = self.adopted.proposals.lock(resource).await;
             let read = self.read_key(resource).await;
             let KeyState::Adopted(state) = read.with(|records| KeyState::of(&records.inspect, read.quorum))? else {
                 return None;

@@ -11,12 +11,12 @@ use crate::lock::{AdoptedRecord, Moment, Resource};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a cache knows about one lock.
-pub(in crate::coordinator) trait Entry: Clone {
+pub(super) trait Entry: Clone {
     fn record(&self) -> &AdoptedRecord;
     fn expires(&self) -> Moment;
 }
 
-pub(in crate::coordinator) struct Recent<T>(Mutex<Entries<T>>);
+pub(super) struct Recent<T>(Mutex<Entries<T>>);
 
 struct Entries<T> {
     /// Each with the time of its insertion.

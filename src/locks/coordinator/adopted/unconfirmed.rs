@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use super::proposal::{Proposal, Proposed, Source};
 use super::{Execution, Served, Tried, Unserved};
 use crate::adopt::{Consulted, Evaluated, KeyChange, holder_in};
-use crate::coordinator::inspect::Records;
-use crate::lock::{AdoptedRecord, GrantState, KeyState, SafetyBounds};
+use crate::coordinator::reads::Records;
+use crate::lock::{AdoptedRecord, GrantState, Reading, SafetyBounds};
 use crate::primary::SingleRound;
 
 /// A result that holds once the grant of `record` has ended. Among short holds, each grant ends before a reply can show it.
@@ -23,8 +23,9 @@ pub(super) struct Fallback {
 }
 
 /// What a take knows about the holders that have refused its attempts.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Rivalry {
+    #[default]
     None,
     /// The holder may be its own client.
     MetHolder,
@@ -52,7 +53,7 @@ impl Execution<'_> {
 
         if self.may_propose(state, read).await? {
             // The turn lasts through the backoff after a lost ballot, or the next command would duel in its place.
-            let Some(_turn) = coordinator.confirmations.try_lock(resource) else {
+            let Some(_turn) = coordinator.adopted.confirmations.try_lock(resource) else {
                 self.guard = None;
                 return self.pause().await.map(|()| None);
             };
@@ -73,14 +74,14 @@ impl Execution<'_> {
 
     /// Takes the record that has won a race, and its ttl. Returns the refusal, unless that needs a read.
     pub(super) fn lose_to(&mut self, winner: Option<(Bytes, Duration)>) -> Option<Evaluated> {
-        if self.rivalry == Rivalry::None {
-            self.rivalry = Rivalry::MetHolder;
+        if self.taking.rivalry == Rivalry::None {
+            self.taking.rivalry = Rivalry::MetHolder;
         }
 
         let (record, left) = winner?;
         let record = AdoptedRecord::parse(&record)?;
         if self.refusal_by(record.value(), 1).is_some() {
-            self.rivalry = Rivalry::Lost;
+            self.taking.rivalry = Rivalry::Lost;
         }
 
         let state = GrantState::assumed(&record, left, self.coordinator.quorum());
@@ -90,7 +91,7 @@ impl Execution<'_> {
 
     /// Refuses a take that has lost races until its time was up, as a holder that is about to expire would.
     pub(super) fn refuse_loser(&self, error: Unserved) -> Result<Served, Unserved> {
-        if self.rivalry == Rivalry::Lost
+        if self.taking.rivalry == Rivalry::Lost
             && matches!(error, Unserved::Later(_))
             && !self.client.has_left()
             && let Ok(Evaluated { change: KeyChange::Take(value, _), .. }) = self.evaluate(None)
@@ -102,22 +103,16 @@ impl Execution<'_> {
         Err(error)
     }
 
-    /// Returns the [`Fallback`], if `state` shows that its grant has ended, and the command is no longer prompt.
-    pub(super) fn fall_back(&mut self, state: Option<&KeyState>) -> Option<Evaluated> {
-        let record = &self.fallback.as_ref()?.record;
-        let has_ended = match state? {
-            KeyState::Free => true,
-            KeyState::Adopted(state) => state.latest().grant() != record.grant() && !state.latest().is_legacy(),
-            KeyState::Token(..) | KeyState::Foreign(_) => false,
-        };
-
+    /// Returns the [`Fallback`], if `reading` shows that its grant has ended, and the command is no longer prompt.
+    pub(super) fn fall_back(&mut self, reading: &Reading) -> Option<Evaluated> {
+        let has_ended = reading.is_after(&self.taking.fallback.as_ref()?.record);
         let is_late = self.coordinator.clock.now().since(self.patience.began) > SafetyBounds::PROMPT;
-        self.fallback.take_if(|_| has_ended && is_late && self.doubt.is_none()).map(|it| it.evaluated)
+        self.taking.fallback.take_if(|_| has_ended && is_late && self.doubt.is_none()).map(|it| it.evaluated)
     }
 
     fn prepare_fallback(&mut self, state: &GrantState) {
         if let Some(evaluated) = self.result_after_end(state) {
-            self.fallback = Some(Box::new(Fallback { record: state.latest().clone(), evaluated }));
+            self.taking.fallback = Some(Box::new(Fallback { record: state.latest().clone(), evaluated }));
         }
     }
 

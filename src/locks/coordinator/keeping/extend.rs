@@ -549,7 +549,7 @@ impl<'a> Widening<'a> {
 
     pub(crate) fn set(&mut self, extra: usize) {
         if extra != self.extra {
-            let mut total = self.coordinator.widened_by.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut total = self.coordinator.keeping.widened_by.lock().unwrap_or_else(PoisonError::into_inner);
             *total = *total + extra - std::mem::replace(&mut self.extra, extra);
             self.coordinator.nodes.iter().for_each(|node| node.widen_window(*total));
         }

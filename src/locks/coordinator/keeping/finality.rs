@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::coordinator::acquire::Attempt;
-use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::acquire::{Attempt, KeyAttempt};
+use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{Coordinator, NoQuorum};
 use crate::lock::{DeleteReason, Moment, NodeId, NodeSet, Quorum, RepairStep, RepairVote, Resource, Token};
@@ -83,6 +83,20 @@ impl Coordinator {
 
         attempt.keys().filter(|key| key.round.took_over()).for_each(|key| self.announce_break(&key.resource));
         Ok(())
+    }
+
+    /// After a take-over, replaces the previous token on the primaries that have not confirmed the new one. If a link
+    /// is down, this is sent when it reconnects.
+    ///
+    /// Otherwise no release would delete the old record: while the lock is held it would delay a refill, and afterwards
+    /// it would be copied by one. This must run before the client receives the grant, so that the client's release is
+    /// ordered after it.
+    pub(crate) fn follow_up(&self, key: &KeyAttempt, token: &Token) {
+        for (id, found) in key.round.follow_up() {
+            let Ok(previous) = Token::of_record(found) else { continue };
+            let successor = operation::Successor { token: token.clone(), ttl: Some(key.round.window.ttl) };
+            self.replace_token(id, (&key.resource, &previous), successor);
+        }
     }
 
     async fn revoke_claims(&self, attempt: &Attempt, may_stand_in: fn(RepairVote) -> bool) -> Result<(), NoQuorum> {

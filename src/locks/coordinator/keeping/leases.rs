@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 use super::renewals::rate;
 use super::resume::Heir;
 use crate::coordinator::acquire::round::AcquireRound;
-use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::reporting::history::End;
 use crate::coordinator::reporting::holds::Releaser;
 use crate::coordinator::{BoundLockView, Coordinator, NoQuorum};
@@ -488,12 +488,12 @@ pub enum ReserveError {
 impl Coordinator {
     /// Reserves capacity for one more session lock of this connection.
     pub fn reserve(&self, session: &Arc<LockSession>) -> Result<LockSlot, ReserveError> {
-        if self.renewals.is_full() {
+        if self.keeping.renewals.is_full() {
             self.counters.busy_refused.increment();
             return Err(ReserveError::Busy(NoQuorum::busy()));
         }
-        let capacity = &self.session_limits;
-        self.leases.reserve(session, capacity.max(), capacity.max_per_connection()).ok_or_else(|| {
+        let capacity = &self.keeping.session_limits;
+        self.keeping.leases.reserve(session, capacity.max(), capacity.max_per_connection()).ok_or_else(|| {
             self.counters.errors_limit.increment();
             ReserveError::Limit
         })
@@ -505,7 +505,7 @@ impl Coordinator {
         let now = self.clock.now();
         if session.record_activity(now) {
             for held in session.bound() {
-                self.leases.set_timer(&held, &mut held.lock());
+                self.keeping.leases.set_timer(&held, &mut held.lock());
             }
         }
     }
@@ -551,7 +551,7 @@ impl Coordinator {
         resource: &Resource,
         token: &Token,
     ) -> Option<Arc<BoundLock>> {
-        let bound = self.leases.find(resource, token);
+        let bound = self.keeping.leases.find(resource, token);
         caller.and_then(|caller| caller.find_lost(resource, token)).or(bound)
     }
 
@@ -562,14 +562,14 @@ impl Coordinator {
 
     /// Returns the end of a session lock's confirmed validity, or `None` if the lock has ended or was never bound.
     pub fn bound_until(&self, resource: &Resource, token: &Token) -> Option<Moment> {
-        let held = self.leases.find(resource, token)?;
+        let held = self.keeping.leases.find(resource, token)?;
         let state = held.lock();
         state.lease.is_alive().then(|| state.lease.until())
     }
 
     /// Returns the ID of the client that holds this lock as a session lock on this proxy, or `None` if there is none.
     pub(crate) fn client_of(&self, resource: &Resource, token: &Token) -> Option<u64> {
-        let held = self.leases.find(resource, token)?;
+        let held = self.keeping.leases.find(resource, token)?;
         let is_alive = held.lock().lease.is_alive();
         is_alive.then(|| held.session.client())
     }
@@ -598,7 +598,7 @@ impl Coordinator {
         let won = Confirmed { started: round.window.started, ttl: round.window.ttl };
         let (_, taken_over) = round.never_set();
         let lease = Lease::offered(won, taken_over, &self.lease_rules());
-        let held = self.leases.bind(Packed::new(resource, token), lease, slot, notify);
+        let held = self.keeping.leases.bind(Packed::new(resource, token), lease, slot, notify);
         held.set_granted_at(Some(won.started));
         held
     }
@@ -609,7 +609,7 @@ impl Coordinator {
         if state.lease.hand_over(self.clock.now(), &self.lease_rules()) {
             self.counters.session_locks.increment();
             self.update_demand(&mut state);
-            self.leases.set_timer(held, &mut state);
+            self.keeping.leases.set_timer(held, &mut state);
         }
     }
 
@@ -620,7 +620,7 @@ impl Coordinator {
         if was_alive {
             self.retire(held);
             held.session.unbind(held);
-            self.leases.forget(held);
+            self.keeping.leases.forget(held);
         }
         was_alive
     }
@@ -659,10 +659,10 @@ impl Coordinator {
     ///
     /// Only the primaries know whether that is true, and for which token, so each is renewed immediately to find out.
     pub(crate) fn renew_now(&self, resource: &Resource) {
-        for held in self.leases.listeners_of(resource) {
+        for held in self.keeping.leases.listeners_of(resource) {
             let mut state = held.lock();
             state.lease.renew_now(self.clock.now());
-            self.leases.set_timer(&held, &mut state);
+            self.keeping.leases.set_timer(&held, &mut state);
         }
     }
 
@@ -679,14 +679,14 @@ impl Coordinator {
         if state.rate > 0 {
             self.update_demand(&mut state);
         }
-        self.leases.set_timer(held, &mut state);
+        self.keeping.leases.set_timer(held, &mut state);
         state.lease.is_lost()
     }
 
     fn update_demand(&self, state: &mut BoundLockState) {
         let previous = std::mem::replace(&mut state.rate, rate(state.lease.ttl()));
-        self.renewals.demand.fetch_add(state.rate.into(), Ordering::Relaxed);
-        self.renewals.demand.fetch_sub(previous.into(), Ordering::Relaxed);
+        self.keeping.renewals.demand.fetch_add(state.rate.into(), Ordering::Relaxed);
+        self.keeping.renewals.demand.fetch_sub(previous.into(), Ordering::Relaxed);
     }
 
     /// Marks the lock as lost after a client's extension found it gone.
@@ -720,22 +720,22 @@ impl Coordinator {
     /// for the outcome.
     pub(crate) fn report_break(&self, held: &Arc<BoundLock>, reason: &str) {
         self.retire(held);
-        let max = self.session_limits.max_per_connection();
+        let max = self.keeping.session_limits.max_per_connection();
         if let Some((heir, notify)) = held.session.take_heir(held).and_then(Heir::connected) {
             heir.lose(held, notify, max);
         }
         held.session.lose(held, held.notify, max);
-        self.leases.forget(held);
+        self.keeping.leases.forget(held);
         self.counters.session_lost.increment();
-        self.loss_log.record(held.name.resource(), held.session.client(), reason);
+        self.keeping.loss_log.record(held.name.resource(), held.session.client(), reason);
     }
 
     fn retire(&self, held: &Arc<BoundLock>) {
         if let rate @ 1.. = std::mem::take(&mut held.lock().rate) {
-            self.renewals.demand.fetch_sub(rate.into(), Ordering::Relaxed);
+            self.keeping.renewals.demand.fetch_sub(rate.into(), Ordering::Relaxed);
             self.counters.session_locks.decrement();
         }
-        self.leases.retire(held);
+        self.keeping.leases.retire(held);
     }
 }
 

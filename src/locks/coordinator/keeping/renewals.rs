@@ -96,7 +96,7 @@ impl Coordinator {
         let mut progress = Progress::default();
         loop {
             let now = self.clock.now();
-            for held in self.leases.take_due(now, RENEWALS_PER_YIELD) {
+            for held in self.keeping.leases.take_due(now, RENEWALS_PER_YIELD) {
                 let until = held.lock().lease.until();
                 queue.insert((until, held.number), held);
             }
@@ -123,11 +123,11 @@ impl Coordinator {
                     }
                 }
             });
-            let next_timer = self.leases.next();
+            let next_timer = self.keeping.leases.next();
             let pending = progress.pending(in_flight.len());
             load.update(now, pending, queue.len() + usize::from(next_timer.is_some_and(|at| at <= now)));
             let admissible = load.admissible();
-            self.renewals.set_limit(admissible);
+            self.keeping.renewals.set_limit(admissible);
 
             let first = queue.keys().next().map(|(until, _)| if may_start(*until, pending) { now } else { *until });
             let is_busy = !in_flight.is_empty() || admissible.is_some();
@@ -136,7 +136,7 @@ impl Coordinator {
             let renewed = tokio::select! {
                 biased;
                 Some(renewed) = in_flight.next() => Some(renewed),
-                () = self.leases.first_timer_changed() => None,
+                () = self.keeping.leases.first_timer_changed() => None,
                 // Even a zero-length sleep takes one timer tick.
                 () = async {}, if pause == Some(Duration::ZERO) => None,
                 Some(()) = OptionFuture::from(pause.map(sleep)) => None,
@@ -161,7 +161,7 @@ impl Coordinator {
 
     /// Returns how many renewals fall due within `time`: twice the average, since locks are taken in bursts.
     fn renewals_during(&self, time: Duration) -> usize {
-        let demand = u128::from(self.renewals.demand.load(Ordering::Relaxed));
+        let demand = u128::from(self.keeping.renewals.demand.load(Ordering::Relaxed));
         let renewals = (2 * demand * time.as_micros()).div_ceil(RATE_PERIOD.as_micros());
         usize::try_from(renewals).unwrap_or(usize::MAX).min(*RENEWALS_IN_FLIGHT.end())
     }
@@ -174,7 +174,7 @@ impl Coordinator {
             tracing::error!(target: LOG_TARGET, key = text(held.name.resource()), "internal error while renewing a session lock");
             let mut state = held.lock();
             let again = state.lease.unsettled(self.clock.now(), 0);
-            self.leases.set_timer_at(held, &mut state, again);
+            self.keeping.leases.set_timer_at(held, &mut state, again);
         }
         result
     }
@@ -196,7 +196,7 @@ impl Coordinator {
             LeaseStep::Renew if load.is_hopeless(until.since(now) / rounds) => {
                 // The load may yet fall in time.
                 let retry = state.lease.unsettled(now, self.entropy.jitter()).map(|at| at.min(until));
-                self.leases.set_timer_at(held, &mut state, retry);
+                self.keeping.leases.set_timer_at(held, &mut state, retry);
             }
             LeaseStep::Renew => {
                 let ttl = state.lease.begin_renewal(now);
@@ -206,7 +206,7 @@ impl Coordinator {
                 // It needs no timer meanwhile, because the renewal ends with the validity at the latest.
                 return Some((self.submit_extension(held.name.unpack(), ttl, Some(until), Pass::First), until));
             }
-            LeaseStep::Sleep(at) | LeaseStep::Pause(at) => self.leases.set_timer_at(held, &mut state, Some(at)),
+            LeaseStep::Sleep(at) | LeaseStep::Pause(at) => self.keeping.leases.set_timer_at(held, &mut state, Some(at)),
             LeaseStep::Lose => {
                 drop(state);
                 self.report_loss(held, LAPSED);
@@ -261,7 +261,7 @@ impl Coordinator {
         }
         let jitter = if *verdict == ExtendVerdict::NoQuorum { self.entropy.jitter() } else { 0 };
         if !state.lease.renewed(*verdict, *extension, now, jitter, &self.lease_rules()) {
-            return self.leases.set_timer(held, &mut state);
+            return self.keeping.leases.set_timer(held, &mut state);
         }
         drop(state);
         self.report_loss(held, if *verdict == ExtendVerdict::Lost { GONE } else { LAPSED });

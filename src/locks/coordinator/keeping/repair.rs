@@ -15,7 +15,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh64::xxh64;
 
-use crate::coordinator::release::WakeWaiters;
+use super::Keeping;
+use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::{ClientPresence, Coordinator};
 use crate::limits::{
     ADMISSION_QUEUE_MIN, BULK_REPAIRS, REPAIR_DELAY, REPAIR_RELEASES, REPAIR_RETRY_TIME, REPAIRS, RESCUE_TIME,
@@ -88,27 +89,29 @@ fn name(resource: &Resource, token: &Token) -> Name {
     (resource.clone(), Token::grant_in(token.as_bytes()).into())
 }
 
-impl Repairs {
-    pub(crate) fn note_grant(&self, resource: &Resource, token: &Token) {
-        let (slot, hash) = self.released.entry(resource, token);
+impl Coordinator {
+    pub(crate) fn note_own_grant(&self, resource: &Resource, token: &Token) {
+        let (slot, hash) = self.keeping.repairs.released.entry(resource, token);
         slot.store(!hash, Ordering::Relaxed);
     }
 
     /// Whether this proxy has recently granted the lock, and has not released it.
     pub(crate) fn is_own_grant(&self, resource: &Resource, token: &Token) -> bool {
-        let (slot, hash) = self.released.entry(resource, token);
+        let (slot, hash) = self.keeping.repairs.released.entry(resource, token);
         slot.load(Ordering::Relaxed) == !hash
     }
 
     /// Must be called before a release is submitted.
-    pub(crate) fn cancel(&self, resource: &Resource, token: &Token) {
-        let (slot, hash) = self.released.entry(resource, token);
+    pub(crate) fn cancel_repair(&self, resource: &Resource, token: &Token) {
+        let (slot, hash) = self.keeping.repairs.released.entry(resource, token);
         slot.store(hash, Ordering::Relaxed);
-        if self.count.load(Ordering::SeqCst) > 0 {
-            self.with(|running| running.remove(&name(resource, token)));
+        if self.keeping.repairs.count.load(Ordering::SeqCst) > 0 {
+            self.keeping.repairs.with(|running| running.remove(&name(resource, token)));
         }
     }
+}
 
+impl Repairs {
     fn are_many(&self) -> bool {
         self.count.load(Ordering::Relaxed) >= BULK_REPAIRS
     }
@@ -141,7 +144,7 @@ pub(crate) struct Origin {
 impl Repairable {
     /// Starts a repair, unless one is running or none of the primaries on which the record is `missing` could take it.
     pub(crate) fn repair(self, missing: NodeSet, origin: Option<Origin>) {
-        let Coordinator { nodes, repairs, .. } = &*self.coordinator;
+        let Coordinator { nodes, keeping: Keeping { repairs, .. }, .. } = &*self.coordinator;
         let (slot, hash) = repairs.released.entry(&self.resource, &self.token);
         let is_released = origin.is_some() && slot.load(Ordering::Relaxed) == hash;
         // A refill copies the locks that are older than it, but may miss a new one.
@@ -163,7 +166,7 @@ impl Repairable {
     }
 
     fn start(self, occasion: Occasion) {
-        let Coordinator { repairs, clock, .. } = &*self.coordinator;
+        let Coordinator { keeping: Keeping { repairs, .. }, clock, .. } = &*self.coordinator;
         let clock = *clock;
         let name = name(&self.resource, &self.token);
         let number = repairs.numbers.fetch_add(1, Ordering::Relaxed);
@@ -191,7 +194,7 @@ impl Repairable {
     /// Waits until the primaries have capacity for a read of the lock.
     async fn take_turn(&self) {
         let Self { coordinator, resource, .. } = self;
-        let Repairs { presence, turns, .. } = &coordinator.repairs;
+        let Repairs { presence, turns, .. } = &coordinator.keeping.repairs;
         let _turn = turns.0.acquire().await;
 
         let admit =
@@ -203,7 +206,7 @@ impl Repairable {
 
     /// Like `take_turn`, for work that may concern every lock of the `targets`.
     pub(super) async fn take_bulk_turn(&self, targets: NodeSet) {
-        let repairs = &self.coordinator.repairs;
+        let repairs = &self.coordinator.keeping.repairs;
         if !repairs.are_many() {
             return self.take_turn().await;
         }
@@ -216,7 +219,7 @@ impl Repairable {
     /// Admission control protects only a quorum. A member that lacks every lock has the most work, and would fall behind
     /// until its repairs time out and its copies miss their renewals.
     async fn let_catch_up(&self, targets: NodeSet) {
-        let Coordinator { nodes, repairs, .. } = &*self.coordinator;
+        let Coordinator { nodes, keeping: Keeping { repairs, .. }, .. } = &*self.coordinator;
         let _turn = repairs.held_back.0.acquire().await;
 
         // A member that never catches up is still repaired, slowly.
@@ -521,7 +524,7 @@ impl Repair {
     async fn outwait_releases(&self) {
         sleep(self.bounds().remote_release()).await;
         if let Occasion::Renewal(missing) = self.occasion
-            && self.lock.coordinator.repairs.are_many()
+            && self.lock.coordinator.keeping.repairs.are_many()
         {
             self.lock.let_catch_up(missing).await;
         }
@@ -547,14 +550,14 @@ impl Repair {
 
     /// Runs `action` under the registry's mutex, so that a release is queued after whatever it submits.
     fn unless_cancelled<R>(&self, action: impl FnOnce(&mut Registered) -> R) -> Option<R> {
-        let repairs = &self.lock.coordinator.repairs;
+        let repairs = &self.lock.coordinator.keeping.repairs;
         repairs.with(|running| running.get_mut(&self.name).filter(|it| it.number == self.number).map(action))
     }
 }
 
 impl Drop for Repair {
     fn drop(&mut self) {
-        self.lock.coordinator.repairs.with(|running| {
+        self.lock.coordinator.keeping.repairs.with(|running| {
             if running.get(&self.name).is_some_and(|registered| registered.number == self.number) {
                 running.remove(&self.name);
             }

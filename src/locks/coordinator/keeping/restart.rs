@@ -12,10 +12,11 @@ use tokio::time::sleep;
 
 use super::repair::Repairable;
 use crate::coordinator::Coordinator;
-use crate::coordinator::release::WakeWaiters;
+use crate::coordinator::deletes::WakeWaiters;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
 use crate::lock::{DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
 use crate::log::text;
+use crate::primary::Voters;
 use crate::primary::operation::Successor;
 use crate::set::Primaries;
 use crate::set::health::{Cause, Obstacle};
@@ -138,7 +139,8 @@ impl Uneven {
     async fn complete_take_over(&self, nodes: NodeSet) {
         let Repairable { coordinator, resource, token } = &self.lock;
         let Some(owner) = Token::owner_in(token.as_bytes()).filter(|_| !token.is_shared()) else { return };
-        let seen = coordinator.holders_of(resource).await.inspect;
+        let read = coordinator.read_records(resource, |seen, _| seen.is_settled(), Voters::Sound);
+        let seen = read.answer(|records| records.inspect.clone()).await;
         let ttl = seen.remaining().and_then(|left| Ttl::from_millis(left.as_millis().try_into().ok()?));
 
         if let Some(Ok(holder)) = seen.holder().map(Token::of_record)

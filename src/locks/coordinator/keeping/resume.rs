@@ -44,7 +44,7 @@ impl Coordinator {
         let mut extended = Arc::clone(&self).extend_on(caller, resource.clone(), token.clone(), ttl, retry).await;
         let Extended::Extended(extension) = &mut extended else { return Ok(extended) };
 
-        let _turn = self.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.keeping.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
         let previous = self.lease_for(Some(&session), &resource, &token);
         match previous.as_ref().filter(|held| held.belongs_to(Some(&session))) {
             Some(held) if held.lock().lease.is_lost() => return Ok(Extended::Lost),
@@ -60,10 +60,10 @@ impl Coordinator {
         if let Some(previous) = previous {
             self.end_lease(&previous);
             // Another thread may have ended it, and not yet unregistered it.
-            self.leases.forget(&previous);
+            self.keeping.leases.forget(&previous);
         }
         let lease = Lease::offered(extension.round.extension(), NodeSet::EMPTY, &self.lease_rules());
-        let held = self.leases.bind(Packed::new(&resource, &token), lease, slot, notify);
+        let held = self.keeping.leases.bind(Packed::new(&resource, &token), lease, slot, notify);
         held.set_granted_at(granted_at);
         if let Some(heir) = heir {
             session.set_heir(&held, heir);
@@ -76,15 +76,15 @@ impl Coordinator {
     /// Moves a lock whose connection gives it up to its heir. Returns false if it has none.
     pub(super) fn return_to_heir(&self, held: &Arc<BoundLock>) -> bool {
         let Some((session, notify)) = held.session.take_heir(held).and_then(Heir::connected) else { return false };
-        let _turn = self.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.keeping.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
         let mut lease = held.lock().lease.clone();
         if self.end_lease(held)
             // The limits admitted this lock before.
-            && let Some(slot) = self.leases.reserve(&session, usize::MAX, usize::MAX)
+            && let Some(slot) = self.keeping.leases.reserve(&session, usize::MAX, usize::MAX)
         {
             // The verdict of a renewal in flight goes to the lease that has just ended.
             lease.unsettled(self.clock.now(), 0);
-            let returned = self.leases.bind(held.name.clone(), lease, slot, notify);
+            let returned = self.keeping.leases.bind(held.name.clone(), lease, slot, notify);
             returned.set_granted_at(held.granted_at());
             self.hand_over_bound(&returned);
             if session.has_left() {

@@ -27,53 +27,54 @@ impl Coordinator {
     /// or if statistics are already being collected.
     pub fn collect_stats(&self, patterns: &[String]) {
         if !patterns.is_empty() {
-            self.stats.get_or_init(|| Box::new(LockStats::new(patterns)));
-            self.is_observed.store(true, Ordering::Relaxed);
+            self.reporting.stats.get_or_init(|| Box::new(LockStats::new(patterns)));
+            self.reporting.is_observed.store(true, Ordering::Relaxed);
         }
     }
 
     /// Returns the statistics by lock name pattern, or `None` if no patterns are configured.
     pub fn stats(&self) -> Option<&LockStats> {
-        self.stats.get().map(Box::as_ref)
+        self.reporting.stats.get().map(Box::as_ref)
     }
 
     /// Logs the history of the locks whose names match `patterns`, in place of earlier patterns.
     pub fn log_history(&self, patterns: &[String]) {
-        self.history.set_patterns(patterns);
-        self.is_observed.store(!patterns.is_empty() || self.stats().is_some(), Ordering::Relaxed);
+        self.reporting.history.set_patterns(patterns);
+        self.reporting.is_observed.store(!patterns.is_empty() || self.stats().is_some(), Ordering::Relaxed);
     }
 
     /// Logs and forgets the holds that expire. Never returns.
     pub async fn run_history(self: Arc<Self>) {
         loop {
             tokio::time::sleep(HISTORY_SWEEP_INTERVAL).await;
-            self.history.sweep(self.clock.now());
-            self.owned.sweep(self.clock.now());
+            self.reporting.history.sweep(self.clock.now());
+            self.reporting.owned.sweep(self.clock.now());
         }
     }
 
     /// Logs when the remaining holds expire. Call it when the proxy has stopped serving clients.
     pub fn close_history(&self) {
-        self.history.close(self.clock.now());
+        self.reporting.history.close(self.clock.now());
     }
 
     /// Returns what is known about the grant that `record` stands for, or `None` if this proxy did not make it or has
     /// no reason to remember it.
     pub fn known_grant(&self, resource: &Resource, record: &[u8]) -> Option<KnownGrant> {
-        let logged = self.history.name(resource, record).and_then(|name| self.history.grant_of(&name));
+        let logged =
+            self.reporting.history.name(resource, record).and_then(|name| self.reporting.history.grant_of(&name));
         if let Some((granted_at, client)) = logged {
             return Some(KnownGrant { granted_at, client: Some(client) });
         }
-        if let Some(known) = self.owned.find(resource.as_bytes(), record) {
+        if let Some(known) = self.reporting.owned.find(resource.as_bytes(), record) {
             return Some(known);
         }
-        let bound = || self.leases.find(resource, &Token::of_record(record).ok()?)?.granted_at();
+        let bound = || self.bound_since(resource, &Token::of_record(record).ok()?);
         let granted_at = self.stats().and_then(|stats| stats.granted_at(resource, record)).or_else(bound)?;
         Some(KnownGrant { granted_at, client: None })
     }
 
     pub(crate) fn is_observed(&self) -> bool {
-        self.is_observed.load(Ordering::Relaxed)
+        self.reporting.is_observed.load(Ordering::Relaxed)
     }
 
     /// Remembers a grant if it has an owner.
@@ -85,7 +86,7 @@ impl Coordinator {
         let grant = KnownGrant { granted_at: self.clock.now(), client: Some(client.identity().named().into()) };
         for key in attempt.keys() {
             let expires_at = key.round.window.started.after(key.round.window.ttl.as_duration());
-            self.owned.insert(key.resource.as_bytes(), token, grant.clone(), expires_at);
+            self.reporting.owned.insert(key.resource.as_bytes(), token, grant.clone(), expires_at);
         }
     }
 
@@ -105,7 +106,7 @@ impl Coordinator {
     fn log_grant(&self, request: &AcquireRequest, attempt: &Attempt, client: &ClientPresence) {
         let token = &attempt.token;
         for key in attempt.keys() {
-            let Some(name) = self.history.name(&key.resource, token.as_bytes()) else { continue };
+            let Some(name) = self.reporting.history.name(&key.resource, token.as_bytes()) else { continue };
             let client = client.identity();
             let window = key.round.window;
             let now = self.clock.now();
@@ -125,7 +126,7 @@ impl Coordinator {
                 validity_ms: window.validity(now).map_or(0, Validity::as_millis),
                 expires_at: window.started.after(window.ttl.as_duration()),
             };
-            self.history.begin(name, &grant, now);
+            self.reporting.history.begin(name, &grant, now);
         }
     }
 
@@ -142,22 +143,23 @@ impl Coordinator {
 
     /// Notes that the extension that began at `started` has found no quorum.
     pub(crate) fn note_failed_extension(&self, resource: &Resource, token: &[u8], started: Moment) {
-        if let Some(name) = self.history.name(resource, token) {
-            self.history.fail_renewal(&name, started);
+        if let Some(name) = self.reporting.history.name(resource, token) {
+            self.reporting.history.fail_renewal(&name, started);
         }
     }
 
     fn note_renewal(&self, resource: &[u8], token: &[u8], confirmed: Confirmed, renewal: Renewal) {
         let Confirmed { started, ttl } = confirmed;
         let until = started.after(ttl.as_duration());
-        self.owned.extend(resource, token, until);
+        self.reporting.owned.extend(resource, token, until);
         if !self.is_observed() {
             return;
         }
         self.stats().inspect(|stats| stats.on_extension(resource, token, started, until));
-        if let Some(name) = Resource::of_record(resource, usize::MAX).ok().and_then(|it| self.history.name(&it, token))
+        if let Some(name) =
+            Resource::of_record(resource, usize::MAX).ok().and_then(|it| self.reporting.history.name(&it, token))
         {
-            self.history.renew(name, confirmed, renewal, self.clock.now());
+            self.reporting.history.renew(name, confirmed, renewal, self.clock.now());
         }
     }
 
@@ -171,7 +173,7 @@ impl Coordinator {
         client: &ClientPresence,
     ) {
         if self.is_observed()
-            && let Some(name) = self.history.name(resource, new.as_bytes())
+            && let Some(name) = self.reporting.history.name(resource, new.as_bytes())
             && hold_id(old) != hold_id(new.as_bytes())
         {
             let client = client.identity();
@@ -182,7 +184,7 @@ impl Coordinator {
                 self.window(confirmed.started, confirmed.ttl).validity(now).map_or(0, Validity::as_millis);
             let grant =
                 Granted { token: new, client: &client, fence: None, waited: Duration::ZERO, validity_ms, expires_at };
-            self.history.begin(name, &grant, now);
+            self.reporting.history.begin(name, &grant, now);
         }
         self.note_renewal(resource.as_bytes(), new.as_bytes(), confirmed, Renewal::Replaces);
     }
@@ -197,7 +199,7 @@ impl Coordinator {
         by: Releaser<'_>,
     ) {
         if verdict != ReleaseVerdict::NoQuorum {
-            self.owned.remove(resource.as_bytes(), token);
+            self.reporting.owned.remove(resource.as_bytes(), token);
         }
         if self.is_observed() {
             self.observe_release(resource, token, started, verdict, by);
@@ -214,8 +216,8 @@ impl Coordinator {
         by: Releaser<'_>,
     ) {
         self.stats().inspect(|stats| stats.on_release(resource, token, verdict, self.clock.now()));
-        let Some(name) = self.history.name(resource, token) else { return };
-        let end = |end: End<'_>| self.history.end(&name, end, self.clock.now());
+        let Some(name) = self.reporting.history.name(resource, token) else { return };
+        let end = |end: End<'_>| self.reporting.history.end(&name, end, self.clock.now());
         match (verdict, by) {
             (ReleaseVerdict::NotHeld, _) => end(End::Lost("its records were gone when it was to be released")),
             (ReleaseVerdict::Released, Releaser::Holder) => end(End::Released(started)),
@@ -230,9 +232,9 @@ impl Coordinator {
     /// Logs the end of a hold, if the history covers it.
     pub(crate) fn note_end(&self, resource: &Resource, token: &[u8], end: End<'_>) {
         if self.is_observed()
-            && let Some(name) = self.history.name(resource, token)
+            && let Some(name) = self.reporting.history.name(resource, token)
         {
-            self.history.end(&name, end, self.clock.now());
+            self.reporting.history.end(&name, end, self.clock.now());
         }
     }
 }

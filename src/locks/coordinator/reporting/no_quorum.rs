@@ -5,7 +5,7 @@ use std::fmt;
 use crate::coordinator::Coordinator;
 use crate::coordinator::acquire::round::AcquireRound;
 use crate::limits::NOQUORUM_LINE_BYTES;
-use crate::lock::{AcquireVerdict, NodeId, NodeSet, Quorum, Ttl};
+use crate::lock::{AcquireVerdict, NodeId, NodeSet, Outlook, Quorum, Ttl};
 use crate::primary::members::{SetWait, WaitCause};
 use crate::primary::{NoVoteReason, NoVoteReasons, QuarantineReason};
 
@@ -37,30 +37,17 @@ impl Shortfall {
     }
 }
 
-/// Whether waiting may bring the votes that a round has lacked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outlook {
-    /// The silent primaries would complete a quorum.
-    Stall,
-    /// Primaries are unreachable, or do not vote yet.
-    Outage,
-    /// No vote is missing, or the primaries refuse the request, as one server would.
-    Lasting,
-}
-
-impl Outlook {
-    fn of(no_votes: &NoVoteReasons, quorum: Quorum) -> Self {
-        let count = |is_meant: fn(&&NoVoteReason) -> bool| no_votes.iter().flatten().filter(is_meant).count();
-        let missing = count(|_| true);
-        let silent = count(|reason| matches!(reason, NoVoteReason::TimedOut(_)));
-        let refusing = count(|reason| matches!(reason, NoVoteReason::OutOfMemory | NoVoteReason::AuthenticationFailed));
-        if refusing == missing || refusing >= quorum.blocking() {
-            Self::Lasting
-        } else if silent > 0 && missing - silent < quorum.blocking() {
-            Self::Stall
-        } else {
-            Self::Outage
-        }
+fn outlook_of(no_votes: &NoVoteReasons, quorum: Quorum) -> Outlook {
+    let count = |is_meant: fn(&&NoVoteReason) -> bool| no_votes.iter().flatten().filter(is_meant).count();
+    let missing = count(|_| true);
+    let silent = count(|reason| matches!(reason, NoVoteReason::TimedOut(_)));
+    let refusing = count(|reason| matches!(reason, NoVoteReason::OutOfMemory | NoVoteReason::AuthenticationFailed));
+    if refusing == missing || refusing >= quorum.blocking() {
+        Outlook::Lasting
+    } else if silent > 0 && missing - silent < quorum.blocking() {
+        Outlook::Stall
+    } else {
+        Outlook::Outage
     }
 }
 
@@ -123,7 +110,7 @@ impl NoQuorum {
             line,
             is_transient: is_transient(no_votes),
             is_busy: self.is_busy,
-            outlook: Outlook::of(no_votes, quorum),
+            outlook: outlook_of(no_votes, quorum),
         }
     }
 

@@ -1,0 +1,193 @@
+//! Sends the deletes of a lock's records, for a release or for the withdrawal of a failed attempt.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Coordinator;
+use crate::clock;
+use crate::lock::{
+    DeleteReason, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, ReleaseVote, Resource, SafetyBounds, Token,
+};
+use crate::log::text;
+use crate::primary::operation::ReclaimStep;
+use crate::primary::{Count, NoVoteReasons, SingleRound, operation};
+
+const LOG_TARGET: &str = "redlock_proxy::coordinator::release";
+
+/// Whether deleting a lock's records wakes the clients that wait for the lock. It must if those records may have made
+/// them see the lock as held.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WakeWaiters {
+    Yes,
+    No,
+}
+
+impl Count for ReleaseTally {
+    type Vote = ReleaseVote;
+
+    fn count(&mut self, node: NodeId, vote: ReleaseVote, _quorum: Quorum) -> bool {
+        self.handle_vote(node, vote);
+        self.poll().is_some()
+    }
+}
+
+impl SingleRound<ReleaseTally> {
+    pub(super) fn verdict(&self) -> impl Future<Output = ReleaseVerdict> {
+        self.answer(|release| release.poll().unwrap_or(ReleaseVerdict::NoQuorum))
+    }
+
+    /// Returns the primaries that gave a usable reply, and the reasons why the others did not.
+    pub(super) fn report(&self) -> (NodeSet, NoVoteReasons) {
+        (self.with(ReleaseTally::answered), self.reasons())
+    }
+}
+
+impl Coordinator {
+    /// Deletes the lock's records that hold `token`, at the request of its holder or an operator. Waits for the verdict,
+    /// and returns it together with each primary's vote.
+    pub(super) async fn release_round(
+        &self,
+        resource: &Resource,
+        token: &Token,
+    ) -> (ReleaseVerdict, Arc<SingleRound<ReleaseTally>>) {
+        let (started, round) =
+            clock::read_once(|| (self.clock.now(), self.submit_release(resource, token, DeleteReason::Requested)));
+        let verdict = round.verdict().await;
+        self.log_release(resource, token, &round, started, verdict);
+        (verdict, round)
+    }
+
+    /// Asks all primaries to delete the lock's record if it holds `token`, and returns the object that collects their
+    /// votes.
+    pub(super) fn submit_release(
+        &self,
+        resource: &Resource,
+        token: &Token,
+        reason: DeleteReason,
+    ) -> Arc<SingleRound<ReleaseTally>> {
+        self.submit_release_within(resource, token, reason, self.rules.node_timeout)
+    }
+
+    pub(super) fn submit_release_within(
+        &self,
+        resource: &Resource,
+        token: &Token,
+        reason: DeleteReason,
+        timeout: Duration,
+    ) -> Arc<SingleRound<ReleaseTally>> {
+        self.before_delete(resource, token, reason);
+        let quorum = self.quorum();
+        let round = SingleRound::new(ReleaseTally::new(quorum), quorum);
+        let now = self.clock.now();
+        // Retry until every record requested so far must have expired.
+        let until = now.after(self.longest());
+        let notice = self.release_notice(resource);
+        let has_grace = self.set.has_grace();
+        for (id, node) in self.nodes(quorum) {
+            let mut ticket = Some(round.ticket(id));
+            if has_grace && let Some(grace) = self.grace_of(id, token) {
+                self.submit_reclaim(
+                    id,
+                    (resource, token),
+                    (grace, ReclaimStep::End(ticket.take())),
+                    self.rules.node_timeout,
+                );
+            }
+            let resource = resource.clone();
+            let token = token.clone();
+            let notice = notice.clone();
+            let release = operation::Release { resource, token, until, notice, successor: None, ticket };
+            node.submit(release.into(), timeout);
+        }
+        // Wake the head of the queue only now, so that its attempt is queued after the deletes.
+        self.queues.released(resource);
+        round
+    }
+
+    /// Repeats a release on the members that lacked the record, since it may have overtaken another proxy's `SET` or
+    /// repair.
+    pub(super) fn delete_overtaken(
+        self: &Arc<Self>,
+        resource: &Resource,
+        token: &Token,
+        round: Arc<SingleRound<ReleaseTally>>,
+    ) {
+        let coordinator = Arc::clone(self);
+        let resource = resource.clone();
+        let token = token.clone();
+        tokio::spawn(self.clock.host(async move {
+            round.complete().await;
+            let lacking = round.with(|votes| votes.answered().without(votes.deleted()));
+            if !lacking.is_empty() {
+                tokio::time::sleep(SafetyBounds::PROMPT).await;
+                coordinator.submit_releases(
+                    lacking.iter(),
+                    (&resource, &token),
+                    DeleteReason::Requested,
+                    WakeWaiters::No,
+                );
+            }
+        }));
+    }
+
+    /// Precedes every delete that the coordinator submits.
+    fn before_delete(&self, resource: &Resource, token: &Token, reason: DeleteReason) {
+        tracing::trace!(target: LOG_TARGET, key = text(resource.as_bytes()), ?reason, "delete");
+        self.cancel_repair(resource, token);
+    }
+
+    /// Deletes the records that an attempt or a lost lock may have left on `targets`.
+    pub(super) fn withdraw(
+        &self,
+        targets: NodeSet,
+        (resource, token): (&Resource, &Token),
+        reason: DeleteReason,
+        wake: WakeWaiters,
+    ) {
+        self.counters.withdrawals_sent.add(targets.len() as u64);
+        self.log_withdrawal(targets, resource, token);
+        self.submit_releases(targets.iter(), (resource, token), reason, wake);
+    }
+
+    pub(super) fn replace_token(
+        &self,
+        node: NodeId,
+        (resource, token): (&Resource, &Token),
+        successor: operation::Successor,
+    ) {
+        let release = operation::Release {
+            resource: resource.clone(),
+            token: token.clone(),
+            until: self.clock.now().after(self.longest()),
+            notice: None,
+            successor: Some(Box::new(successor)),
+            ticket: None,
+        };
+        self.nodes[node.index()].submit(release.into(), self.rules.node_timeout);
+    }
+
+    /// Deletes the lock's record, if it holds `token`, on the primaries in `targets`. Does not wait for the replies.
+    pub(super) fn submit_releases(
+        &self,
+        targets: impl Iterator<Item = NodeId>,
+        (resource, token): (&Resource, &Token),
+        reason: DeleteReason,
+        wake: WakeWaiters,
+    ) {
+        self.before_delete(resource, token, reason);
+        let now = self.clock.now();
+        // Retry until every record requested so far must have expired.
+        let until = now.after(self.longest());
+        let notice = if wake == WakeWaiters::Yes { self.release_notice(resource) } else { None };
+        for id in targets {
+            let resource = resource.clone();
+            let token = token.clone();
+            let notice = notice.clone();
+            let release = operation::Release { resource, token, until, notice, successor: None, ticket: None };
+            self.nodes[id.index()].submit(release.into(), self.rules.node_timeout);
+        }
+        if wake == WakeWaiters::Yes {
+            self.queues.released(resource);
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Sends notices: pub/sub messages between proxies about their wait queues and about broken locks.
+//!
+//! Losing a notice costs time or order, never a lock. A release carries a notice only if another proxy waits, so
+//! locks without waiters cost nothing extra.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use crate::coordinator::Coordinator;
+use crate::lock::queue::{CURRENT_PROXIES, Name};
+use crate::lock::{NodeId, Resource, SafetyBounds};
+use crate::primary::operation::Announce;
+use crate::primary::{Notice, NoticeKind};
+
+impl Coordinator {
+    /// Notifies other proxies that a lock has ended which one of them may still renew. After a data loss, that proxy
+    /// would reclaim it.
+    pub(crate) fn announce_break(&self, resource: &Resource) {
+        self.publish(NoticeKind::Broken, &resource.client_name());
+    }
+
+    /// Sends the other proxies a message about adoption. Each gets it once from every primary, or not at all.
+    pub fn tell_proxies(&self, message: Bytes) {
+        self.publish_unnamed(NoticeKind::Adoption(message));
+    }
+
+    /// Passes such messages to `inbox`, unless it is full.
+    pub fn hear_proxies(&self, inbox: mpsc::Sender<(u64, Bytes)>) {
+        self.adoption_inbox.get_or_init(|| inbox);
+    }
+
+    /// Returns how long to wait for other proxies to answer a message.
+    pub fn answer_time(&self) -> Duration {
+        SafetyBounds::PROMPT + 2 * self.round_trip()
+    }
+
+    pub(crate) fn publish(&self, kind: NoticeKind, resource: &Resource) {
+        let notice = self.notice(kind, resource);
+        let mut encoded = None;
+        for (id, node) in self.nodes(self.quorum()) {
+            encoded.take_if(|(set, _)| *set != node.set_id());
+            let (_, payload) = encoded.get_or_insert_with(|| (node.set_id(), notice.encode_in(Some(node.set_id()))));
+            self.announce(id, &notice, payload.clone());
+        }
+    }
+
+    pub(super) fn publish_unnamed(&self, kind: NoticeKind) {
+        if let Ok(unnamed) = Resource::new(b"", 0) {
+            self.publish(kind, &unnamed);
+        }
+    }
+
+    pub(super) fn publish_batch(&self, notices: &[Notice]) {
+        let Some(first) = notices.first() else { return };
+        for (id, node) in self.nodes(self.quorum()) {
+            for payload in Notice::pack(notices, node.set_id()) {
+                self.announce(id, first, payload);
+            }
+        }
+    }
+
+    pub(super) fn notice(&self, kind: NoticeKind, resource: &Resource) -> Notice {
+        let is_for_older = matches!(kind, NoticeKind::Waiting | NoticeKind::KeptOut | NoticeKind::LetIn);
+        Notice {
+            kind,
+            sender: if is_for_older { CURRENT_PROXIES } else { self.rules.sender },
+            resource: resource.clone(),
+        }
+    }
+
+    pub(super) fn announce(&self, node: NodeId, notice: &Notice, payload: Bytes) {
+        let is_about_locks = !matches!(notice.kind, NoticeKind::Adoption(_));
+        self.counters.notices_sent.add(is_about_locks.into());
+        let announce = Announce { resource: notice.resource.clone(), notice: payload };
+        self.nodes[node.index()].submit(announce.into(), self.rules.node_timeout);
+    }
+
+    /// Returns the notice that tells other proxies of the lock's release, which is published on each primary after the
+    /// delete. Returns `None` if no other proxy is next in line.
+    pub(crate) fn release_notice(&self, resource: &Resource) -> Option<Arc<[u8]>> {
+        let name = self.queues.knows_waiters().then(|| Name::of_record(resource))?;
+        if !self.queues.change(|queues| queues.before_release(&name)) {
+            return None;
+        }
+        self.counters.notices_sent.add(self.nodes.len() as u64);
+        Some(self.notice(NoticeKind::Released, &name.resource).encode()[..].into())
+    }
+
+    /// Returns the number of waiters for this lock.
+    pub fn waiters(&self, resource: &Resource) -> usize {
+        self.queues.read(|queues| queues.waiters_for(resource))
+    }
+
+    /// Returns the number of waiters for this lock at all proxies, as far as their notices show.
+    pub fn all_waiters(&self, resource: &Resource) -> usize {
+        self.queues.read(|queues| queues.waiters_for(resource) + queues.remote_waiters_for(resource))
+    }
+}
