@@ -268,8 +268,12 @@ pub struct LockCode {
     pub watch: Option<Arc<LockWatch>>,
     /// Whether the code is refused if it would replace the holder's value with another.
     pub protects_holder: bool,
-    /// When the proxy read the request, if that is known.
+    /// When the request, or its transaction's `EXEC`, reached the proxy. Under backpressure it is a lower bound. `None`
+    /// for the proxy's own code.
     pub arrived: Option<Moment>,
+    /// When a request outside a transaction had finished waiting for its connection's relayed commands. The time limit
+    /// for a change of a count starts here, so that a blocking command or a stalled upstream does not use it up.
+    pub dequeued: Option<Moment>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -290,7 +294,7 @@ impl fmt::Debug for LockCode {
 
 impl LockCode {
     fn new(name: &'static str, resource: Resource, instructions: Vec<Instruction>) -> Self {
-        Self { name, resource, instructions, watch: None, protects_holder: false, arrived: None }
+        Self { name, resource, instructions, watch: None, protects_holder: false, arrived: None, dequeued: None }
     }
 
     /// Creates an empty transaction on a watched lock. It runs only if the lock has not changed since WATCH.

@@ -16,7 +16,7 @@ use std::{fmt, io};
 use bytes::BytesMut;
 use futures_util::FutureExt;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::retry_on_intr;
+use rustix::io::{ioctl_fionread, retry_on_intr};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::{TcpStream, UnixStream};
@@ -146,6 +146,18 @@ impl Socket {
     /// worker has the I/O driver.
     pub fn has_unread_input(&self) -> bool {
         self.has_event(PollFlags::IN)
+    }
+
+    /// Returns an upper bound on the bytes that have arrived and can be read, which is 0 if there are none.
+    pub fn unread_bytes(&self) -> u64 {
+        /// Covers the records that TLS has already taken from the kernel.
+        const TLS_BUFFER_BYTES: u64 = 64 * 1024;
+
+        let in_kernel = on_stream!(self, stream => ioctl_fionread(stream).unwrap_or(0), _ => 0);
+        if self.is_encrypted() && (in_kernel > 0 || self.has_pending_input()) {
+            return in_kernel + TLS_BUFFER_BYTES;
+        }
+        in_kernel
     }
 
     /// Whether the kernel has received the peer's EOF or reset, even behind unread data.

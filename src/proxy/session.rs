@@ -13,6 +13,7 @@
 //! read its replies.
 
 mod adopted;
+mod arrivals;
 mod client;
 mod closing;
 mod accept;
@@ -133,6 +134,7 @@ impl Session {
         let local_address = socket.local_address().map(|address| address.to_string()).unwrap_or_default();
         let registration = service.clients.register_as(id, peer.to_string(), local_address, service.clock.now());
         let presence = Arc::new(ClientPresence::of(registration.handle()));
+        let arrivals = service.adopt.is_some().then(Box::default);
         let (user_updates, users) = UserUpdates::subscribe(&service.users);
         Self {
             connection: Connection::new(registration, users),
@@ -146,7 +148,7 @@ impl Session {
             timer: ClientTimer::default(),
             service,
             replies: if socket.is_encrypted() { ReplyQueue::unbatched() } else { ReplyQueue::default() },
-            client: ClientStream::new(socket),
+            client: ClientStream::new(socket, arrivals),
             refresh: Refresh::default(),
             key_queues: KeyQueues::default(),
             startable: VecDeque::new(),
@@ -197,6 +199,7 @@ impl Session {
             if self.is_over() {
                 break;
             }
+            self.track_backpressure();
             if self.can_make_progress() {
                 // More work is pending, but let other tasks run first.
                 tokio::task::yield_now().await;
@@ -251,16 +254,30 @@ impl Session {
                 self.reply(&Reply::Error("ERR no TLS is spoken here: connect to redis://".into()));
                 self.client.stage = ClientStage::Stopped;
             }
-            Ok(Some(_)) => {
-                self.client.needs_input = false;
+            Ok(Some(count)) => {
+                let now = self.service.clock.now();
+                self.client.note_read(count, now);
                 self.touch();
-                self.presence.note_input(self.service.clock.now());
+                self.presence.note_input(now);
                 self.locks.record_activity();
                 if let Some(relay) = &mut self.relay {
                     relay.clear_connect_error();
                 }
             }
             Err(error) => self.lose(&error),
+        }
+    }
+
+    /// Records whether input may be waiting in the socket, so that the time of its read is not that of its arrival.
+    fn track_backpressure(&mut self) {
+        let is_reading = self.wants_bytes();
+        let Some(arrivals) = &mut self.client.arrivals else { return };
+
+        if !is_reading {
+            arrivals.pause(self.service.clock.now());
+        } else if arrivals.is_lagging() {
+            let now = self.service.clock.now();
+            arrivals.note_unread(self.client.socket.unread_bytes(), now);
         }
     }
 

@@ -13,7 +13,9 @@ use std::task::Poll;
 use bytes::BytesMut;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::arrivals::Arrivals;
 use crate::limits::{LEFTOVER_BYTES, RETAINED_BUFFER_BYTES, SPARE_BUFFERS};
+use crate::lock::Moment;
 use crate::net::{Socket, is_temporary};
 use crate::protocol::{ProtocolError, Request, RequestDecoder, RequestLimits};
 
@@ -47,6 +49,8 @@ pub(super) struct ClientStream {
     pub(super) stage: ClientStage,
     /// Bytes that have been received and not yet consumed.
     pub(super) input: BytesMut,
+    /// `None` unless locks are adopted.
+    pub(super) arrivals: Option<Box<Arrivals>>,
     /// Whether all of the client's buffered input has been examined, so that no progress is possible until more
     /// arrives.
     pub(super) needs_input: bool,
@@ -59,11 +63,12 @@ pub(super) struct ClientStream {
 }
 
 impl ClientStream {
-    pub(super) fn new(socket: Socket) -> Self {
+    pub(super) fn new(socket: Socket, arrivals: Option<Box<Arrivals>>) -> Self {
         Self {
             socket,
             stage: ClientStage::Open,
             input: BytesMut::new(),
+            arrivals,
             needs_input: true,
             is_closing: false,
             has_received: false,
@@ -90,6 +95,20 @@ impl ClientStream {
             Err(error) if is_temporary(&error) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Accounts for the `count` bytes just read.
+    pub(super) fn note_read(&mut self, count: usize, now: Moment) {
+        if let Some(arrivals) = &mut self.arrivals {
+            let waiting = if self.needs_input { 0 } else { self.input.len() - count };
+            arrivals.note_read(count, waiting, now);
+        }
+        self.needs_input = false;
+    }
+
+    /// Returns when the request that was just decoded reached the proxy.
+    pub(super) fn arrival(&self) -> Option<Moment> {
+        self.arrivals.as_ref()?.of_request(self.input.len())
     }
 
     /// Whether the bytes just read are the first on this connection and start a TLS handshake.

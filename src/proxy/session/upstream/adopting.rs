@@ -90,7 +90,7 @@ impl LockTransaction {
     /// among the locks that the transaction uses.
     fn append(&mut self, mut code: LockCode) -> usize {
         // The time before EXEC is the client's own.
-        code.arrived = None;
+        code.dequeued = None;
         if let Some((lock, queued)) =
             self.codes.iter_mut().enumerate().find(|(_, queued)| queued.resource == code.resource)
         {
@@ -284,7 +284,12 @@ impl UpstreamRelay {
 
     /// Handles a complete request that was intercepted because of an adopted lock. Returns the event for the session,
     /// or `None` if the request must first wait for the upstream.
-    pub(super) fn take_lock_code(&mut self, session: &SessionView<'_>, words: &[Bytes]) -> Option<RelayEvent> {
+    pub(super) fn take_lock_code(
+        &mut self,
+        session: &SessionView<'_>,
+        words: &[Bytes],
+        arrived: Option<Moment>,
+    ) -> Option<RelayEvent> {
         let service = session.service;
         let name = shown(words.first()?).to_ascii_lowercase();
         let adopt = service.adopt.as_ref()?;
@@ -294,10 +299,14 @@ impl UpstreamRelay {
         let read = || {
             let mut codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts)?;
             for code in &mut codes {
-                code.arrived = Some(service.clock.now());
+                code.arrived = arrived;
+                code.dequeued = Some(service.clock.now());
             }
             authorize(&codes).map(|()| codes)
         };
+        if let Some(transaction) = self.transaction.as_mut().filter(|_| name == "exec") {
+            transaction.codes.iter_mut().for_each(|code| code.arrived = arrived);
+        }
         let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
         let watched = watched.map(|code| code.resource.clone());
         let is_relayed = self.mode.state() == ConnectionState::Transaction;
@@ -314,15 +323,17 @@ impl UpstreamRelay {
             ("script", [_, _, text]) => {
                 Ok(RelayEvent::Reply(Reply::Bulk(service.scripts.load(text).to_string().into())))
             }
-            ("watch", _) => adopt.read(words, service.limits.key_bytes, &service.scripts).and_then(|code| {
+            ("watch", _) => adopt.read(words, service.limits.key_bytes, &service.scripts).and_then(|mut code| {
+                code.arrived = arrived;
                 authorize(std::slice::from_ref(&code))?;
                 self.begin_watching(code)
             }),
             ("del", [_, key]) if adopt.has_latch(key) => Ok(RelayEvent::Reply(Reply::Integer(0))),
             _ => match adopt.read_renewals(words, service.limits.key_bytes, &service.scripts) {
-                Some(renewals) => {
-                    renewals.map(|it| RelayEvent::Routed(route(Adopted::Renewals(it, UpstreamReply::default()))))
-                }
+                Some(renewals) => renewals.map(|mut renewals| {
+                    renewals.adopted.iter_mut().for_each(|code| code.arrived = arrived);
+                    RelayEvent::Routed(route(Adopted::Renewals(renewals, UpstreamReply::default())))
+                }),
                 None => read().map(standalone_event),
             },
         };

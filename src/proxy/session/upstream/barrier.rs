@@ -29,6 +29,7 @@ use crate::local::Merge;
 use crate::protocol::{Head, Reply, Request, Version, encode_request, parse_integer};
 use crate::relay::{AuthRequirement, OpenError, Opened, implies_authenticated};
 use crate::router::{Route, SessionMode};
+use crate::session::client::ClientStream;
 use crate::session::mode::ConnectionState;
 use crate::{local, router};
 
@@ -189,6 +190,7 @@ impl UpstreamRelay {
     /// reply.
     pub(super) fn take_local(
         &mut self,
+        client: &ClientStream,
         session: &SessionView<'_>,
         purpose: ReadFor,
         request: Request,
@@ -199,7 +201,7 @@ impl UpstreamRelay {
         };
         match purpose {
             ReadFor::Running => self.take_command(session, request),
-            ReadFor::Adopted => self.take_lock_code(session, &request.arguments),
+            ReadFor::Adopted => self.take_lock_code(session, &request.arguments, client.arrival()),
             ReadFor::Misplaced(state) => self.refuse_misplaced(session, state, request),
             ReadFor::DiscardingTransaction => {
                 self.gate = RequestGate::AwaitingReply(InternalRequest::Discard);

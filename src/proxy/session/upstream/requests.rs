@@ -422,7 +422,7 @@ impl UpstreamRelay {
         match client.next_request(&session.service.request_limits(session.connection.mode())) {
             Ok(Some(request)) => {
                 self.gate = RequestGate::Open;
-                self.take_local(session, purpose, request).map_or(RelayStep::Continue, RelayStep::Event)
+                self.take_local(client, session, purpose, request).map_or(RelayStep::Continue, RelayStep::Event)
             }
             Ok(None) => RelayStep::ReadMore,
             Err(error) => RelayStep::Event(RelayEvent::RefuseInput(error)),
