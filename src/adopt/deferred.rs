@@ -51,6 +51,34 @@ impl CommandTarget {
     }
 }
 
+/// Returns whether `write` is a `PUBLISH`.
+pub fn is_publish(write: &[Bytes]) -> bool {
+    is_one_of(write, &["publish"])
+}
+
+/// Returns whether `writes` do nothing but wake waiters: they publish, or push one signal to a list, which they may also
+/// clear, trim or expire.
+pub(super) fn only_wake(writes: &[DeferredWrite], is_signal: impl Fn(&Bytes) -> bool) -> bool {
+    let pushes_signal = |write: &[Bytes]| {
+        is_one_of(write, &["lpush", "rpush", "lpushx", "rpushx"])
+            && matches!(write, [_, _, element] if is_signal(element))
+    };
+    let lists: Vec<&Bytes> =
+        writes.iter().filter(|write| pushes_signal(write)).filter_map(|write| write.get(1)).collect();
+
+    writes.iter().all(|write| match &write[..] {
+        [name, keys @ ..] if deletes(name) => keys.iter().all(|key| lists.contains(&key)),
+        [_, key, ..] if is_one_of(write, &["ltrim", "expire", "pexpire", "expireat", "pexpireat"]) => {
+            lists.contains(&key)
+        }
+        _ => is_publish(write) || pushes_signal(write),
+    })
+}
+
+fn is_one_of(write: &[Bytes], names: &[&str]) -> bool {
+    write.first().is_some_and(|command| names.iter().any(|name| command.eq_ignore_ascii_case(name.as_bytes())))
+}
+
 /// Returns whether `name` is a single-key write that a lock script may apply to another key. Such a write is sent to
 /// the upstream after the script has run.
 pub(super) fn is_deferrable(name: &[u8]) -> bool {

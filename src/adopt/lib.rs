@@ -35,14 +35,14 @@ use bytes::Bytes;
 use redlock_core::lock::{FenceNumber, Moment, Resource};
 use redlock_resp::{CommandError, NextWord, Reply, Words, glob, parse_integer as integer, printable};
 
-pub use self::deferred::DeferredWrite;
+pub use self::deferred::{DeferredWrite, is_publish};
 pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, is_hash_command, writes};
 pub use self::pending::{SWITCH_PREFIX, SwitchKeys};
 pub use self::redisson::{Renewals, Watchdog};
-pub use self::refusals::Refusals;
+pub use self::refusals::{DryRun, Refusals};
 pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};
 pub use self::survey::{RelayedCall, Survey, Surveyed, Verdict};
 use crate::limits::{KEYS_PER_COMMAND, WAITER_RETRY_MS};
@@ -360,7 +360,8 @@ impl LockCode {
     pub fn evaluate(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<Evaluated, CommandError> {
         let mut key = OneKey::new(self.resource.as_bytes(), held, now_ms);
         let replies = self.run(&mut key)?;
-        let mut evaluated = key.finish(replies)?;
+        let saves_data = !deferred::only_wake(&key.deferred, |element| self.is_signal(element, &key));
+        let mut evaluated = Evaluated { saves_data, ..key.finish(replies)? };
         // A waiter sleeps for the ttl that it is told, unless a release is published. `RBREAK`, `RUNLOCK` and a release
         // with an unknown outcome publish nothing.
         if let ([Reply::Integer(left_ms)], Some(held)) = (&mut evaluated.replies[..], held)
@@ -382,6 +383,19 @@ impl LockCode {
 
         let acquires = self.evaluate(None, now_ms).is_ok_and(|on_free| on_free.change != KeyChange::Nothing);
         (acquires && on(hash_value::of_other_holder(&value))? == refusal).then_some(refusal)
+    }
+
+    /// Whether an `element` that this code has pushed to a list carries no more than that the lock is free.
+    fn is_signal(&self, element: &Bytes, key: &OneKey<'_>) -> bool {
+        if key.is_held() {
+            return false;
+        }
+
+        let is_literal = self.instructions.iter().any(|instruction| match instruction {
+            Instruction::Script(lua, _) => lua.literals().any(|literal| literal == element),
+            Instruction::Command(_) | Instruction::UnknownScript => false,
+        });
+        is_literal || element.len() <= 1 || element == key.name() || key.was_held_by(element)
     }
 
     fn run(&self, key: &mut OneKey<'_>) -> Result<Vec<Reply>, CommandError> {

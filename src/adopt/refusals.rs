@@ -49,6 +49,10 @@ impl Refusals {
         }
     }
 
+    pub fn note_save_after_release(&mut self) {
+        self.causes.insert("writes");
+    }
+
     pub fn note_two_databases(&mut self) {
         self.causes.insert("databases");
     }
@@ -63,9 +67,17 @@ impl Refusals {
     }
 }
 
+/// What lock code would do if it were adopted.
+#[derive(Debug, Clone, Copy)]
+pub struct DryRun {
+    /// The ttl that it sets.
+    pub ttl_ms: Option<u64>,
+    pub saves_after_release: bool,
+}
+
 impl LockCode {
-    /// Evaluates the code as if it were adopted, on the `state` that pending.lua has found. Returns the ttl that it sets.
-    pub fn dry_run(&self, state: &[u8], now_ms: Option<u64>) -> Result<Option<u64>, CommandError> {
+    /// Evaluates the code as if it were adopted, on the `state` that pending.lua has found.
+    pub fn dry_run(&self, state: &[u8], now_ms: Option<u64>) -> Result<DryRun, CommandError> {
         let mut parts = state.splitn(2, |byte| *byte == b' ');
         // After SETNX, the key has no expiry yet.
         let left_ms = parts.next().and_then(parse_integer).map(i64::unsigned_abs);
@@ -79,13 +91,15 @@ impl LockCode {
             return Err(CommandError::AdoptedHolder(shown(self.resource.as_bytes())));
         }
 
-        Ok(match evaluated.change {
+        let saves_after_release = evaluated.saves_after_release();
+        let ttl_ms = match evaluated.change {
             KeyChange::Take(value, ttl_ms) | KeyChange::Overwrite(value, ttl_ms) => {
                 Owner::of_value(&value).map(|_| ttl_ms)?
             }
             KeyChange::Renew(ttl_ms) => Some(ttl_ms),
             KeyChange::Nothing | KeyChange::Release | KeyChange::Touch => None,
-        })
+        };
+        Ok(DryRun { ttl_ms, saves_after_release })
     }
 
     /// Returns the lock's key, and the keys of the scripts.

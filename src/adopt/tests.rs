@@ -478,3 +478,21 @@ proptest! {
         let _ = script(&[&RELEASE[..position], &put, RELEASE.get(position + cut..).unwrap_or_default()].concat());
     }
 }
+
+#[test]
+fn writes_save_data_unless_they_only_wake_waiters() {
+    for (writes, saves_data) in [
+        ("W('publish', 'c', ARGV[1])", false),
+        ("W('del', 'o') W('lpush', 'o', 1) W('pexpire', 'o', 1000) W('del', L)", false),
+        ("W('lpush', 'o', 'released') W('ltrim', 'o', 0, 0) W('del', L)", false),
+        ("W('rpush', 'o', L) W('rpush', 'o', W('get', L)) W('del', L)", false),
+        ("W('rpush', 'o', 1)", true),
+        ("W('rpush', 'o', ARGV[1]) W('del', L)", true),
+        ("W('rpush', 'o', 1) W('del', L, 'o', 'cache')", true),
+        ("W('set', 'o', 1) W('publish', 'c', 1)", true),
+    ] {
+        let text = format!("local W, L = redis.call, KEYS[1] {writes}");
+        let evaluated = run_words(&["EVAL", &text, "1", "lock:a", "result"], Some("me")).expect("lock code");
+        assert_eq!(evaluated.saves_data, saves_data, "{writes}");
+    }
+}

@@ -167,7 +167,7 @@ impl Session {
         loop {
             // Collect all completed commands first, so that their replies share one write.
             while let Some(completed) = commands.ended() {
-                self.finish(completed);
+                self.finish(completed, &mut commands);
             }
             self.read();
             self.presence.check(|| self.client.socket.has_peer_closed());
@@ -210,7 +210,7 @@ impl Session {
             let interest = self.interest();
             tokio::select! {
                 biased;
-                completed = commands.next() => self.finish(completed),
+                completed = commands.next() => self.finish(completed, &mut commands),
                 () = check_wanted(&self.presence) => {}
                 () = ready(&self.client.socket, interest) => self.check_for_loss(interest),
                 () = self.locks.lock_lost() => {}
@@ -530,7 +530,21 @@ impl Session {
         None
     }
 
-    fn finish(&mut self, completed: CompletedCommand) {
+    fn finish(
+        &mut self,
+        mut completed: CompletedCommand,
+        commands: &mut InFlight<impl Future<Output = CompletedCommand>>,
+    ) {
+        if let Some(reply) = completed.adopted()
+            && let Some(relay) = &mut self.relay
+        {
+            relay.defer(reply.take_deferred(), &self.service, &self.connection);
+            // The command keeps its keys, so that a pipelined release waits too.
+            if reply.is_saving() {
+                return commands.push_saving(completed, Arc::clone(&self.service));
+            }
+        }
+
         self.in_flight -= 1;
         self.waiting -= usize::from(completed.blocking == Blocking::All);
         let now = self.service.clock.now();
@@ -541,11 +555,6 @@ impl Session {
         self.held.note(completed.op, &completed.settled, now);
         if let Some(relay) = &mut self.relay {
             relay.recheck_gate();
-            if let Settled::Timed(reply) = &completed.settled
-                && let writes @ [_, ..] = &reply.deferred()[..]
-            {
-                relay.defer(writes, &self.service, &self.connection);
-            }
         }
         self.leave_key_queues(&completed.resources, completed.blocking);
         self.settle(completed.reply, completed.settled);

@@ -254,7 +254,7 @@ pub enum AdoptAction {
         #[command(flatten)]
         args: SwitchArgs,
         /// Switch although this cause was found; a refusal explains it
-        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = ["ttl", "expiry", "code", "databases", "unchecked"])]
+        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = ["ttl", "expiry", "code", "writes", "databases", "unchecked"])]
         accept: Vec<String>,
     },
     /// Delete the switch of a pattern that is no longer pending on any proxy

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::Either;
+use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
@@ -18,7 +18,7 @@ use super::operators::{apply_primaries, break_lock};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
 use super::{Service, adopted, operators};
-use crate::command::adopt::{Adopted, DeferredWrite, KeyChange};
+use crate::command::adopt::{Adopted, KeyChange};
 use crate::command::{
     FoundLock, LockCommand, Options, Rbreak, Resources, Rextend, Rinspect, Rlock, Rmextend, Rmlock, Rmunlock, Runlock,
 };
@@ -59,6 +59,12 @@ pub(super) struct CompletedCommand {
     /// or has recorded its duration itself.
     pub(super) timer: Option<Timer>,
     pub(super) settled: Settled<LockReply>,
+}
+
+impl CompletedCommand {
+    pub(super) fn adopted(&mut self) -> Option<&mut AdoptedReply> {
+        if let Settled::Timed(LockReply::Adopted(reply)) = &mut self.settled { Some(reply) } else { None }
+    }
 }
 
 /// What is needed to record a lock command's duration: a function that selects its histogram, and the time at which its
@@ -146,12 +152,6 @@ impl LockReply {
             Self::Adopted(adopted) => return adopted.changes().filter_map(|(_, held)| held).max(),
         };
         validity.map(|validity| Duration::from_millis(validity.as_millis()))
-    }
-
-    /// Returns the commands, such as `PUBLISH`, that an application's lock script issued and that were postponed until
-    /// its lock had changed. They are to be sent to the upstream now.
-    pub(super) fn deferred(&self) -> Vec<&DeferredWrite> {
-        if let Self::Adopted(adopted) = self { adopted.deferred().collect() } else { Vec::new() }
     }
 
     /// Returns the locks that this reply grants. The caller must mark each as delivered, or drop it to release it.
@@ -487,11 +487,13 @@ pub(super) struct InFlight<F> {
     /// The futures of the other lock commands in flight, if the client pipelines several.
     more: Option<FuturesUnordered<F>>,
     waiting: Option<WaitingCommand>,
+    /// The scripts that have run, and wait for the upstream to save their data.
+    saving: Option<FuturesUnordered<BoxFuture<'static, CompletedCommand>>>,
 }
 
 impl<F: Future<Output = CompletedCommand>> InFlight<F> {
     pub(super) fn new() -> Self {
-        Self { first: None, more: None, waiting: None }
+        Self { first: None, more: None, waiting: None, saving: None }
     }
 
     /// Adds the future of a lock command without `WAIT`. Commands get their first poll in FIFO order.
@@ -510,6 +512,16 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
         self.waiting = Some(waiting);
     }
 
+    /// Adds a command that completes again once its data is saved.
+    pub(super) fn push_saving(&mut self, mut command: CompletedCommand, service: Arc<Service>) {
+        self.saving.get_or_insert_default().push(Box::pin(async move {
+            if let Some(reply) = command.adopted() {
+                reply.await_saves(&service).await;
+            }
+            command
+        }));
+    }
+
     /// Returns the result of a lock command that has completed, or `None` if none has. Does not block.
     pub(super) fn ended(&mut self) -> Option<CompletedCommand> {
         if self.is_empty() { None } else { self.next().now_or_never() }
@@ -519,6 +531,7 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
         self.first.as_ref().is_none_or(|first| first.is_none())
             && self.more.as_ref().is_none_or(FuturesUnordered::is_empty)
             && self.waiting.is_none()
+            && self.saving.as_ref().is_none_or(FuturesUnordered::is_empty)
     }
 
     /// Waits for the next command to complete, or forever if none is in flight. Cancel safe.
@@ -536,6 +549,11 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
         }
         if let Some(more) = &mut self.more
             && let Poll::Ready(Some(completed)) = more.poll_next_unpin(context)
+        {
+            return Poll::Ready(completed);
+        }
+        if let Some(saving) = &mut self.saving
+            && let Poll::Ready(Some(completed)) = saving.poll_next_unpin(context)
         {
             return Poll::Ready(completed);
         }

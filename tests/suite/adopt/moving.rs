@@ -40,6 +40,7 @@ async fn run(proxy: &Proxy, commands: &str) {
             "RELEASE" => RELEASE,
             "ENTER" => ENTER,
             "LEAVE" => LEAVE,
+            "SAVE" => "redis.call('set', KEYS[2], 'new') return redis.call('del', KEYS[1])",
             "BOTH" => "for i = 1, 2 do redis.call('set', KEYS[i], 'me', 'nx', 'px', 5000) end",
             "ADD" => "return redis.call('pexpire', KEYS[1], redis.call('pttl', KEYS[1]) + ARGV[1])",
             word => word,

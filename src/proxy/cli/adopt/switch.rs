@@ -105,6 +105,7 @@ fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Option<String
         _ if accepted.iter().any(|it| it == cause) => return None,
         "ttl" => "has seen a ttl above `max_ttl_ms`: raise that on all proxies",
         "expiry" => "has seen a lock without an expiry, which its log names: give it one and restart that proxy",
+        "writes" => "has seen a script that both saves data and releases: split it and restart that proxy",
         "databases" => "has seen a name that is locked in two databases: rename one lock and restart the proxies",
         "unchecked" => "has not answered the check: upgrade it if it is of 0.7, wait 40 s if it has stopped",
         _ => {

@@ -42,8 +42,10 @@ pub(super) async fn outcome(
         return Some(Err(Reply::NullArray));
     }
 
-    if let Err(error) = service.switches.dry_run(code, text_in(state)) {
-        service.report_future_refusal(code, &error);
+    match service.switches.dry_run(code, text_in(state)) {
+        Ok(found) if found.saves_after_release => service.report_save_after_release(code.resource.as_bytes()),
+        Ok(_) => {}
+        Err(error) => service.report_future_refusal(code, &error),
     }
     let decoded = |(index, reply): (usize, &Bytes)| {
         let own = integer_in(reply).map(Reply::Integer).or_else(|| code.outside_script(index, reply));

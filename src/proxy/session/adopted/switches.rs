@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, LockCode, Refusals, SwitchChange, SwitchKeys};
+use crate::command::adopt::{Adopt, DryRun, LockCode, Refusals, SwitchChange, SwitchKeys};
 use crate::coordinator::Coordinator;
 use crate::limits::{PEER_INTERVAL, RECONNECT_MAX, SWITCH_CHECK_TIME, UPSTREAM_HANG_TIME};
 use crate::primary::MaxTtl;
@@ -100,15 +100,15 @@ impl Switches {
         }
     }
 
-    /// Returns the error that adoption would give to `code`, which has run on the upstream in this `state`.
-    pub(super) fn dry_run(&self, code: &LockCode, state: &[u8]) -> Result<(), CommandError> {
+    /// Returns what adoption would make of `code`, which has run on the upstream in this `state`.
+    pub(super) fn dry_run(&self, code: &LockCode, state: &[u8]) -> Result<DryRun, CommandError> {
         let largest_ms = self.largest_ttl_ms();
         match code.dry_run(state, self.coordinator.wall_clock_ms())? {
-            Some(ttl_ms) if ttl_ms > largest_ms => {
+            DryRun { ttl_ms: Some(ttl_ms), .. } if ttl_ms > largest_ms => {
                 self.note(code.resource.as_bytes(), |refusals| refusals.note_ttl(ttl_ms));
                 Err(CommandError::AdoptedTtl { command: code.name, largest_ms })
             }
-            _ => Ok(()),
+            found => Ok(found),
         }
     }
 

@@ -2,8 +2,9 @@
 //! keys.
 //!
 //! They go over the client's own line, so they have its user and database, and run before its later commands. The
-//! lock's reply does not wait for them, because locks must not depend on the upstream. Delivery is therefore best
-//! effort: a write that cannot be sent, or that the upstream refuses, is counted and logged, and is not retried.
+//! lock's reply waits for those that save data. It does not wait for those that only wake waiters, because locks must
+//! not depend on the upstream. A write that cannot be sent, or that the upstream refuses, is counted and logged, and is
+//! not retried.
 //!
 //! Renewals of Redisson's locks on the upstream go the same way, but their reply is awaited for a limited time. So does
 //! the code of pending locks, whose reply the client waits for.
@@ -30,8 +31,10 @@ pub(super) struct PendingWrite {
     /// The command and its arguments. After sending, only the name and the key are kept, for error reports.
     words: DeferredWrite,
     is_sent: bool,
-    /// Where the reply goes, if the request on the lock waits for it. That request then reports a failure itself.
+    /// Where the reply goes, if the request on the lock waits for it.
     reply: Option<oneshot::Sender<Bytes>>,
+    /// Whether a failure is counted and logged here.
+    is_reported: bool,
     /// A pending lock's code, which is sent again if the upstream turns out to have hash slots.
     code: Option<Box<LockCode>>,
     service: Arc<Service>,
@@ -39,14 +42,17 @@ pub(super) struct PendingWrite {
 
 impl PendingWrite {
     fn new(words: DeferredWrite, reply: Option<oneshot::Sender<Bytes>>, service: &Arc<Service>) -> Self {
-        Self { words, is_sent: false, reply, code: None, service: Arc::clone(service) }
+        Self { words, is_sent: false, reply, is_reported: false, code: None, service: Arc::clone(service) }
     }
 
     /// Handles the upstream's reply to this write: reports the write as failed if the reply is an error.
     fn answered(mut self, answer: &[u8]) {
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(Bytes::copy_from_slice(answer));
-        } else if let Some(error) = answer.strip_prefix(b"-") {
+        }
+        if self.is_reported
+            && let Some(error) = answer.strip_prefix(b"-")
+        {
             // Only the error code: the rest may quote a value.
             self.service.report_failed_write(&self.words, error.split(u8::is_ascii_whitespace).next());
         }
@@ -55,7 +61,7 @@ impl PendingWrite {
 
 impl Drop for PendingWrite {
     fn drop(&mut self) {
-        if !self.is_sent && self.reply.is_none() {
+        if !self.is_sent && self.is_reported {
             self.service.report_failed_write(&self.words, None);
         }
     }
@@ -70,15 +76,26 @@ impl fmt::Debug for PendingWrite {
 
 impl UpstreamRelay {
     /// Queues the upstream writes, such as `PUBLISH`, that one request postponed until its lock had changed. If that
-    /// would exceed `DEFERRED_WRITES` unanswered writes, drops all of them and reports them as failed.
+    /// would exceed the limit on unanswered writes, drops all of them and reports them as failed.
     pub(in crate::session) fn defer(
         &mut self,
-        writes: &[&DeferredWrite],
+        writes: Vec<(DeferredWrite, Option<oneshot::Sender<Bytes>>)>,
         service: &Arc<Service>,
         connection: &Connection,
     ) {
-        let pending = |words: &&DeferredWrite| PendingWrite::new((*words).clone(), None, service);
-        self.queue_deferred(writes.iter().map(pending).collect(), connection);
+        if writes.is_empty() {
+            return;
+        }
+        if writes.iter().any(|(_, reply)| reply.is_some()) {
+            self.clear_fail_fast_error();
+        }
+
+        let pending = |(words, reply)| {
+            let mut write = PendingWrite::new(words, reply, service);
+            write.is_reported = true;
+            write
+        };
+        self.queue_deferred(writes.into_iter().map(pending).collect(), connection);
     }
 
     /// Queues the renewal of those locks in a call of Redisson's watchdog that are not adopted, if `command` is one.
@@ -166,10 +183,12 @@ impl UpstreamRelay {
     }
 
     fn queue_deferred(&mut self, writes: Vec<PendingWrite>, connection: &Connection) {
-        // The code of pending locks has a limit of its own.
+        // The code of pending locks has a limit of its own, which a pipeline of scripts that save data needs too.
+        let saves_data = writes.iter().any(|write| write.is_reported && write.reply.is_some());
         let has_pending =
             |write: &PendingWrite| write.service.adopt.as_ref().is_some_and(|it| !it.pending_patterns().is_empty());
-        let limit = DEFERRED_WRITES + if writes.first().is_some_and(has_pending) { PENDING_REQUESTS } else { 0 };
+        let limit =
+            DEFERRED_WRITES + if saves_data || writes.first().is_some_and(has_pending) { PENDING_REQUESTS } else { 0 };
         if self.background_requests.len() + self.deferred.len() + writes.len() <= limit {
             self.deferred.extend(writes);
             self.connect_and_send_deferred(connection);

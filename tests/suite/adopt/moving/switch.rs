@@ -11,7 +11,7 @@ const SWITCH: &str = "switch *lock:* --yes";
 #[tokio::test]
 async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is_accepted() {
     // The pattern, the cause, and the commands through the second proxy.
-    const CASES: [(&str, &str, &str); 7] = [
+    const CASES: [(&str, &str, &str); 8] = [
         ("a:*", "expiry", "SET a:1 me NX; DEL a:1"),
         ("b:*", "code", "EVAL BOTH 2 b:1 c:1; DEL b:1 c:1"),
         ("c:*", "code", ""),
@@ -19,6 +19,7 @@ async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is
         ("e:*", "ttl", "SET e:1 me NX EX 50; EVAL ADD 1 e:1 50000; DEL e:1"),
         ("f:*", "databases", "SET f:1 me NX PX 1; SELECT 1; SET f:1 me NX PX 1"),
         ("g:*", "databases", "SELECT 1; SET g:1 me NX PX 1"),
+        ("h:*", "writes", "SET h:1 me NX EX 50; EVAL SAVE 2 h:1 state"),
     ];
     let fleet = Fleet::start(Kind::any(), 4).await;
     let options = relaying(&fleet).set("adopt_pending", CASES.map(|(pattern, ..)| pattern).join(","));

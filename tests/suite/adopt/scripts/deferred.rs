@@ -1,5 +1,7 @@
 //! A lock script's writes to other keys reach the upstream after the lock has changed.
 
+use std::time::Duration;
+
 use support::resp::encode_command;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
 
@@ -9,6 +11,9 @@ use crate::common::{PROXY, voters};
 /// A Lua script that releases a lock and wakes a waiting client.
 const WAKE: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
                     redis.call('rpush', KEYS[2], KEYS[1]) return redis.call('del', KEYS[1])";
+
+/// A Lua script that saves data if its lock is still held.
+const SAVE: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end redis.call('incr', KEYS[2]) return 1";
 
 /// Runs `script` with two keys: a lock that is held, and the ordinary key `other`. Returns three replies: the script's,
 /// that of the command `read`, and that of `EXISTS` on the lock.
@@ -92,6 +97,51 @@ async fn a_failed_write_is_reported_and_the_lock_released() {
         assert_eq!(client.call(&["EVAL", WAKE, "2", &key, "wake", "me"]).await, Value::Integer(1));
         proxy.wait_for_log(logged).await;
         eventually(async || proxy.counter("adopted_writes_failed").await == failures, "it to be counted").await;
+        upstream.kill();
+    }
+}
+
+#[tokio::test]
+async fn a_save_and_the_release_behind_it_wait_for_the_upstream_but_waking_does_not() {
+    let Front { mut upstream, proxy, .. } = Front::start(Kind::any()).await;
+    let [saved, woken] = [lock(), lock()];
+    for key in [&saved, &woken] {
+        assert_eq!(take(&proxy, key, "me").await, Value::ok());
+    }
+    let mut clients = [proxy.connect().await, proxy.connect().await];
+    for client in &mut clients {
+        client.call(&["GET", "state"]).await;
+        client.call(&["GET", &saved]).await;
+    }
+    let [holder, other] = &mut clients;
+
+    upstream.pause();
+    holder.send(&["EVAL", SAVE, "2", &saved, "state", "me"]).await;
+    holder.send(&["DEL", &saved]).await;
+    assert!(holder.is_quiet_for(Duration::from_millis(300)).await);
+    assert_eq!(other.call(&["GET", &saved]).await, Value::bulk("me"));
+    assert_eq!(other.call(&["EVAL", WAKE, "2", &woken, "wake", "me"]).await, Value::Integer(1));
+
+    upstream.resume();
+    assert_eq!(holder.read_replies(2).await, vec![Value::Integer(1); 2]);
+    assert_eq!(upstream.command(&["GET", "state"]).await, Value::bulk("1"));
+}
+
+#[tokio::test]
+async fn a_failed_save_fails_its_script_and_withdraws_only_a_new_grant() {
+    const TAKE: &str = "redis.call('set', KEYS[1], 'me', 'nx', 'px', 50000) redis.call('incr', KEYS[2])";
+    let Front { mut upstream, proxy, .. } = Front::start(Kind::any()).await;
+    let [held, free] = [lock(), lock()];
+    upstream.command(&["RPUSH", "state", "not a number"]).await;
+    assert_eq!(take(&proxy, &held, "me").await, Value::ok());
+
+    for error in ["WRONGTYPE", "UPSTREAMDOWN"] {
+        for (script, key) in [(SAVE, &held), (TAKE, &free)] {
+            let reply = proxy.command(&["EVAL", script, "2", key, "state", "me"]).await;
+            assert!(reply.is_error_with(error), "{reply:?}");
+        }
+        eventually(async || proxy.command(&["EXISTS", &free]).await == Value::Integer(0), "the withdrawal").await;
+        assert_eq!(proxy.command(&["GET", &held]).await, Value::bulk("me"));
         upstream.kill();
     }
 }
