@@ -175,6 +175,28 @@ async fn the_check_before_a_restart_repairs_locks_or_refuses() {
 }
 
 #[tokio::test]
+async fn the_check_before_a_restart_spares_copies_of_tokens() {
+    let set = Set::start(Kind::any()).await;
+    let proxy = &set.proxies[0];
+    let held = granted(&proxy.command(&["RLOCK", "held", TTL]).await).token;
+    let released = granted(&proxy.command(&["RLOCK", "released", TTL]).await).token;
+    assert_eq!(proxy.command(&["RUNLOCK", "released", &released]).await, Value::Integer(1));
+
+    for commands in [
+        format!("SET copy {released}"),
+        format!("SET copy {released} EX 3600"),
+        format!("SET copy host:{held} EX 50"),
+        format!("SET copy {released} EX 50; HSET job state running"),
+    ] {
+        for command in commands.split("; ") {
+            set.fleet[0].command(&command.split(' ').collect::<Vec<_>>()).await;
+        }
+        assert_eq!(proxy.command(&["RPRIMARIES", "CHECK"]).await.items(), [], "{commands}");
+        assert_eq!(set.fleet.holding("copy").await, 1, "{commands}");
+    }
+}
+
+#[tokio::test]
 async fn the_check_before_a_restart_skims_fencing_counters() {
     let set = Set::start(Kind::any()).await;
     let names: Vec<_> = (0..40_000).map(|number| format!("redlock-proxy:fence:order:{number}")).collect();

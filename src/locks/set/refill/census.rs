@@ -1,9 +1,16 @@
 //! Finds the records that only some members have, while a rehearsal reads all keys. No I/O.
+//!
+//! The check before a restart deletes those that a quorum lacks. But a token does not prove a record, since an application
+//! may store a copy of it. So a key on a minority is left out if anything suggests that it is such a copy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Mutex;
 
+use bytes::Bytes;
+use xxhash_rust::xxh64::xxh64;
+
 use super::locked;
+use super::scope::token_digits;
 use crate::limits::REPAIRS;
 use crate::lock::{AdoptedRecord, NodeId, NodeSet, Resource, Token};
 
@@ -12,13 +19,26 @@ type Name = (Resource, Box<[u8]>);
 
 pub(crate) struct Census {
     voters: NodeSet,
+    seen: Mutex<Seen>,
+}
+
+#[derive(Default)]
+struct Seen {
     /// The records that have yet to be seen on some voter.
-    incomplete: Mutex<BTreeMap<Name, (Token, NodeSet)>>,
+    incomplete: BTreeMap<Name, (Token, NodeSet)>,
+    /// The fingerprints of the tokens that a majority has under one key.
+    held: HashSet<u64>,
+    /// For each key, the voters that have a blocker or a released record.
+    blocked: BTreeMap<Resource, NodeSet>,
+    /// The voters that hold application data.
+    with_data: NodeSet,
+    /// For each key, the voters on which it has no expiry.
+    lasting: BTreeMap<Bytes, NodeSet>,
 }
 
 impl Census {
     pub(crate) fn new(voters: &[NodeId]) -> Self {
-        Self { voters: voters.iter().copied().collect(), incomplete: Mutex::default() }
+        Self { voters: voters.iter().copied().collect(), seen: Mutex::default() }
     }
 
     pub(super) fn enter(&self, node: NodeId, key: &[u8], record: &[u8]) {
@@ -26,22 +46,76 @@ impl Census {
         let Ok(token) = Token::of_record(record) else { return };
         let name = (resource, Box::from(Token::grant_in(record)));
 
-        let mut incomplete = locked(&self.incomplete);
+        let Seen { incomplete, held, blocked, .. } = &mut *locked(&self.seen);
         let is_full = incomplete.len() >= REPAIRS && !incomplete.contains_key(&name);
+        if is_full {
+            return;
+        }
         // Blockers too are marked as released.
-        if is_full || AdoptedRecord::marks_release(record) {
+        if AdoptedRecord::marks_release(record) {
+            blocked.entry(name.0).or_default().insert(node);
             return;
         }
 
         let (token, mut nodes) = incomplete.remove(&name).unwrap_or((token, NodeSet::EMPTY));
         nodes.insert(node);
+        if self.is_majority(nodes) {
+            held.insert(fingerprint(&token));
+        }
         if nodes != self.voters {
             incomplete.insert(name, (token, nodes));
         }
     }
 
+    pub(super) fn note_data(&self, node: NodeId) {
+        locked(&self.seen).with_data.insert(node);
+    }
+
+    pub(super) fn has_data(&self, node: NodeId) -> bool {
+        locked(&self.seen).with_data.contains(node)
+    }
+
+    /// Notes that an entered key has no expiry, and so is no record.
+    pub(super) fn note_lasting(&self, node: NodeId, key: &Bytes) {
+        self.note_data(node);
+        locked(&self.seen).lasting.entry(key.clone()).or_default().insert(node);
+    }
+
+    /// Returns the keys of the records that `node` has, and another voter lacks.
+    pub(super) fn incomplete_on(&self, node: NodeId) -> Vec<Bytes> {
+        let seen = locked(&self.seen);
+        let on_node = seen.incomplete.iter().filter(|(_, (_, nodes))| nodes.contains(node));
+        on_node.map(|((resource, _), _)| Bytes::copy_from_slice(resource.as_bytes())).collect()
+    }
+
     pub(crate) fn uneven(self) -> Vec<(Resource, Token)> {
-        let incomplete = std::mem::take(&mut *locked(&self.incomplete));
+        let Seen { mut incomplete, held, blocked, with_data, lasting } = std::mem::take(&mut *locked(&self.seen));
+        incomplete.retain(|(resource, _), (_, nodes)| {
+            lasting.get(resource.as_bytes()).is_none_or(|lasting| lasting.intersection(*nodes).is_empty())
+        });
+
+        let mut storing = blocked;
+        for ((resource, _), (_, nodes)) in &incomplete {
+            let all = storing.entry(resource.clone()).or_default();
+            *all = all.union(*nodes);
+        }
+
+        incomplete.retain(|(resource, _), (token, nodes)| {
+            let is_lock_key = resource.is_permit() || storing.get(resource).is_some_and(|all| self.is_majority(*all));
+            let is_beside_data = !nodes.intersection(with_data).is_empty();
+            let is_copy = held.contains(&fingerprint(token));
+            is_lock_key || !(is_beside_data || is_copy)
+        });
         incomplete.into_iter().map(|((resource, _), (token, _))| (resource, token)).collect()
     }
+
+    fn is_majority(&self, nodes: NodeSet) -> bool {
+        2 * nodes.len() > self.voters.len()
+    }
+}
+
+/// Hashes a token without its prefix, which a copy may have added.
+fn fingerprint(token: &Token) -> u64 {
+    let token = token.as_bytes();
+    xxh64(token_digits(token).map_or(token, |digits| digits), 0)
 }

@@ -9,6 +9,9 @@ use super::{Census, RefillError, Refilled, Refiller, Scan, Stored, is_proxy_toke
 use crate::limits::{REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
 use crate::lock::{NodeId, PERMIT_PREFIX, RESERVED_PREFIX};
 
+/// The `PTTL` of a key without an expiry.
+const NO_EXPIRY: i64 = -1;
+
 impl Refiller {
     /// Returns the error at which a refill of any of these voters would stop. Enters their records in `census`.
     pub(crate) async fn rehearse(
@@ -19,7 +22,26 @@ impl Refiller {
     ) -> Refilled<()> {
         self.set.check_users(voters).await?;
         self.check_drift()?;
-        try_join_all(voters.iter().map(|node| self.check_keys(*node, quarantine, census))).await.map(drop)
+        try_join_all(voters.iter().map(|node| self.check_keys(*node, quarantine, census))).await?;
+
+        let Some(census) = census else { return Ok(()) };
+        try_join_all(voters.iter().map(|node| self.check_expiries(*node, quarantine, census))).await.map(drop)
+    }
+
+    /// Finds the uneven keys that last longer than any record.
+    async fn check_expiries(&self, node: NodeId, quarantine: Duration, census: &Census) -> Refilled<()> {
+        // A repair's copy slightly outlasts its original.
+        let longest = quarantine + quarantine / 10;
+        for names in census.incomplete_on(node).chunks(REFILL_SCAN_BATCH) {
+            for (name, ttl_ms) in names.iter().zip(self.set.ttls(node, names).await?) {
+                if ttl_ms == NO_EXPIRY {
+                    census.note_lasting(node, name);
+                } else if u64::try_from(ttl_ms).is_ok_and(|ttl_ms| Duration::from_millis(ttl_ms) > longest) {
+                    census.note_data(node);
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn check_keys(&self, node: NodeId, quarantine: Duration, census: Option<&Census>) -> Refilled<()> {
@@ -59,18 +81,26 @@ impl Refiller {
             }
         }
 
+        let mut absent_or_lasting = Vec::new();
         while let Some(chunk) = read_chunks(&suspects).next() {
             let found = self.set.read(node, chunk).await?;
             for (name, stored) in suspects.drain(..found.len()).zip(found) {
                 match &stored {
                     Stored::Text(token, _) if is_proxy_token(token) => enter(&name, token),
                     Stored::Set(readers, _) => readers.iter().for_each(|(token, _)| enter(&name, token)),
+                    Stored::Nothing if !self.scope.trusts(&name) => absent_or_lasting.push(name.clone()),
                     _ => {}
                 }
                 if self.scope.first_foreign(&name, &[stored], quarantine).is_some() {
                     return Err(self.set.unproven(node, &name));
                 }
             }
+        }
+
+        if let Some(census) = census.filter(|census| !absent_or_lasting.is_empty() && !census.has_data(node))
+            && self.set.ttls(node, &absent_or_lasting).await?.contains(&NO_EXPIRY)
+        {
+            census.note_data(node);
         }
         Ok(())
     }

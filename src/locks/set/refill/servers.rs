@@ -560,6 +560,18 @@ impl RefillWire {
         Ok(found)
     }
 
+    /// Returns the `PTTL` of each key.
+    pub(super) async fn ttls(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<i64>> {
+        let mut commands = BytesMut::new();
+        for name in names {
+            self.encode(node, b"PTTL", &[name], &mut commands);
+        }
+
+        let ttl =
+            |answer| if let Answer::Integer(ttl) = answer { Ok(ttl) } else { Err(self.failed(node, unexpected())) };
+        self.pipeline(node, &commands, names.len(), HOLDER_BYTES).await?.into_iter().map(ttl).collect()
+    }
+
     /// Writes the edits to the target if its marker still equals `marker`, which shows that it has not lost data again.
     /// With [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock.
     pub(crate) async fn write(&self, marker: &Marker, scope: RefillScope, edits: &[(Bytes, Edit)]) -> Refilled<()> {
