@@ -31,7 +31,7 @@ impl<V: Send + Sync> Ballot<V> for OneVote<V> {
     }
 }
 
-async fn vote<V: Vote + Send + Sync + 'static>(
+pub(crate) async fn vote<V: Vote + Send + Sync + 'static>(
     primaries: &Primaries,
     operation: impl FnOnce(Ticket<V>) -> Operation,
 ) -> V {
@@ -41,12 +41,18 @@ async fn vote<V: Vote + Send + Sync + 'static>(
     vote.await.expect("every ticket gets a vote")
 }
 
-async fn connect(server: &Server) -> Primaries {
-    let set = [("new_set", "at_once"), ("node_timeout_ms", "6000"), ("silence_timeout_ms", "60000")];
+/// Connects to one primary, which is not probed again within a test.
+pub(crate) async fn connect(server: &Server, clock: Clock) -> Primaries {
+    let set = [
+        ("new_set", "at_once"),
+        ("node_timeout_ms", "6000"),
+        ("silence_timeout_ms", "60000"),
+        ("probe_interval_ms", "60000"),
+    ];
     let set = set.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let settings = SettingsArgs { primaries: vec![server.address()], set, ..SettingsArgs::default() };
     let (config, _) = Config::load(&settings.sources([])).expect("a valid configuration");
-    let primaries = Primaries::connect(&config, Clock::System, &Arc::default());
+    let primaries = Primaries::connect(&config, clock, &Arc::default());
     eventually(async || primaries.voting() == 1, "the primary to vote").await;
     primaries
 }
@@ -76,7 +82,8 @@ fn text(record: &AdoptedRecord) -> String {
 async fn servers_revise_records_as_specified() {
     for &kind in Kind::all() {
         let server = Server::start(kind, ServerOptions::default()).await;
-        let (primaries, mut client, mut random) = (connect(&server).await, server.connect().await, Random::new(1));
+        let (primaries, mut client, mut random) =
+            (connect(&server, Clock::System).await, server.connect().await, Random::new(1));
         let resource = Resource::new("lock", 4).expect("short");
         let mut applied = 0;
         for _ in 0..500 {

@@ -2,12 +2,18 @@
 //!
 //! These tests use Valkey, because Redis hangs under libfaketime.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
+use redlock_proxy::clock::{Clock, Machine};
+use redlock_proxy::lock::{Moment, Resource, Token, Ttl};
+use redlock_proxy::primary::operation::Acquire;
 use support::{Fault, Fleet, Kind, Relay, Server, ServerOptions, Value, WallClock, eventually, unique_key};
 
 use super::{MARKER, Quarantine, state};
 use crate::common::{LONGEST_TTL, Lock, granted, start, voters};
+use crate::revisions::{connect, vote};
 
 /// Starts a server whose wall clock is controlled by `clock`.
 async fn shown(clock: &WallClock) -> Server {
@@ -100,4 +106,36 @@ async fn small_step_of_a_majority_ends_no_lock_and_delays_the_next_holder() {
     eventually(is_granted, "the next holder").await;
     assert!(asked.elapsed() >= validity, "two holders");
     assert_eq!(holder.call(&["RUNLOCK", "kept", &kept.token]).await, Value::Integer(1));
+}
+
+/// A machine that has been suspended for this many seconds, which its clock counts and its timers do not.
+#[derive(Debug)]
+struct Suspended(AtomicU64);
+
+impl Machine for Suspended {
+    fn now(&self) -> Moment {
+        Clock::System.now().after(Duration::from_secs(self.0.load(Ordering::Relaxed)))
+    }
+
+    fn host(&'static self, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        task
+    }
+}
+
+#[tokio::test]
+async fn the_first_vote_after_a_suspend_follows_the_read_of_the_stored_step() {
+    static MACHINE: Suspended = Suspended(AtomicU64::new(0));
+    let server = Server::start(Kind::any(), ServerOptions::default()).await;
+    let primaries = connect(&server, Clock::Simulated(&MACHINE)).await;
+    let acquire = |ticket| {
+        let resource = Resource::new(unique_key("job"), 1_000).expect("a name");
+        let token = Token::new(bytes::Bytes::from("T1")).expect("a token");
+        Acquire { resource, token, ttl: Ttl::clamped(30_000), raise: None, wants_ttl: false, ticket }.into()
+    };
+    vote(&primaries, acquire).await;
+
+    server.command(&["SET", "redlock-proxy:repair:clock-step", "500", "PX", "60000"]).await;
+    MACHINE.0.store(100, Ordering::Relaxed);
+    vote(&primaries, acquire).await;
+    assert_eq!(primaries.set().grant_delay(), Some(Duration::from_millis(500)));
 }

@@ -29,6 +29,7 @@ use super::window::{Answered, Window};
 use super::{Link, Peer, Settings};
 use crate::clock;
 use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST, ROUND_MAX_DURATION, STALLED_SILENCE};
+use crate::lock::{Moment, SafetyBounds};
 use crate::log::text;
 use crate::primary::eviction::{self, READ_COUNT, READ_POLICY};
 use crate::primary::members::{Marker, MarkerTask, Membership, ServerId, process_of};
@@ -73,6 +74,8 @@ pub struct Connection {
     /// would otherwise suspend a slow link for part of every round trip.
     slowness: Duration,
     next_probe: Instant,
+    /// When the last probe was sent, by the clock that keeps running while the machine is suspended.
+    probed_at: Moment,
     /// The query that every batch needs once the server has had a replica. If it is demoted, it can have older data
     /// under the same marker. A cluster would redirect instead.
     role_check: Option<RoleQuery>,
@@ -118,6 +121,7 @@ impl Connection {
             last_activity: now,
             slowness: Duration::ZERO,
             next_probe: now,
+            probed_at: moment,
             role_check: None,
             votes: Err(NoVoteReason::NotConnected),
             marker_task_at: Some(now),
@@ -150,8 +154,12 @@ impl Connection {
         for queued in std::mem::take(&mut self.resend) {
             self.encode(queued, ScriptCall::Source, output);
         }
-        let probes = self.next_probe <= now;
+        // Timers stand still while the machine is suspended, but no vote may precede the read of a stored clock step.
+        let moment = self.link.inbox.clock.now();
+        let has_gap = moment.since(self.probed_at) > self.link.settings.probe_interval + SafetyBounds::PROMPT;
+        let probes = self.next_probe <= now || has_gap;
         if probes {
+            self.probed_at = moment;
             for release in std::mem::take(&mut self.refused) {
                 self.link.inbox.keep_pending(&release);
             }
