@@ -53,20 +53,19 @@ impl Programs {
         pool: &Arc<ClientPool>,
         clients: &mut JoinSet<()>,
         keys: usize,
-        rig: &Rig,
+        rig: &Arc<Rig>,
         (seed, phase): (u64, u64),
     ) -> Self {
         let addresses = pool.addresses[..pool.older_proxy.unwrap_or(pool.addresses.len())].to_vec();
         let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: rig.max_ttl_ms(), max_delay: MAX_DELAY };
         let max_pause = if rig.cluster.is_some() { MAX_PAUSE_ON_CLUSTER } else { MAX_PAUSE };
-        let faults_overlap = rig.cluster.is_none() && rig.sentinels.is_none();
         let mut programs = Self { addresses, keys: Vec::new() };
         // Numbered across phases, so that every profile has its turn however few keys there are.
         for number in (usize::try_from(phase).expect("few") * keys..).take(keys) {
             let (key, profile) = (format!("torture:program:{number}"), PROFILES[number % PROFILES.len()]);
             let workload = Workload::new(spec, profile, seed ^ (number as u64) << 32, programs.addresses.len());
             for client in 0..CLIENTS_PER_KEY {
-                let connection = QuorumReplies::new(&key, &programs.addresses, faults_overlap);
+                let connection = QuorumReplies::new(&key, &programs.addresses, spec, rig, &pool.record);
                 let (mut client, pool) = (workload.client(client, max_pause, connection), Arc::clone(pool));
                 clients.spawn(async move {
                     while !pool.is_over() {

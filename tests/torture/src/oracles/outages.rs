@@ -300,6 +300,12 @@ impl Outages {
         times?.into_iter().chain([last_grant]).max()
     }
 
+    /// Whether a read may have ended without some member's reply. A repeated read does not wait for a slow one.
+    pub(crate) fn may_lack_member(&self, proxy: usize, period: &Period) -> bool {
+        let View { absences, quarantines, .. } = &self.views[proxy];
+        absences.iter().chain(quarantines).any(|it| overlap(&(it.during.start..it.end()), period))
+    }
+
     fn loses_quorum(&self, proxy: usize, period: &Period) -> bool {
         let View { absences, quarantines, .. } = &self.views[proxy];
         let starts = absences.iter().chain(quarantines).map(|it| it.during.start).filter(|at| period.contains(at));

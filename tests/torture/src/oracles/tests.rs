@@ -269,3 +269,11 @@ fn only_a_set_that_no_proxy_remembers_gets_an_operator() {
     assert!(!is_stuck(MINORITY, EVERY_PROXY, 900, 2_000));
     assert!(!is_stuck(MAJORITY, EVERY_PROXY, 9_000, 2_000), "it has recovered since");
 }
+
+#[test]
+fn a_member_is_silent_only_for_the_proxies_and_the_time_of_its_fault() {
+    let outages = outages(&[(Kind::CutOff, &[4], &[1], 1_000..2_000)]);
+    assert!(outages.may_lack_member(1, &(ms(1_500)..ms(1_600))));
+    assert!(!outages.may_lack_member(0, &(ms(1_500)..ms(1_600))));
+    assert!(!outages.may_lack_member(1, &(ms(3_000)..ms(3_100))));
+}

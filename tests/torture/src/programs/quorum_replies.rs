@@ -1,12 +1,20 @@
-//! Keeps the replies that rest on a minority out of a program's history, as the simulation does.
+//! Keeps a reply out of a program's history if no proxy could have known better (docs/guarantees.md).
 //!
-//! A proxy takes a lock on a minority to be held. That is right through one failure, which the routine rounds check. Under
-//! overlapping faults the record may be a leftover (limit 6.3), so the outcome of such a command counts as unknown.
+//! Beside a silent member, a leftover looks like a holder's record, whether another member has no record or a different
+//! one. The lock then counts as held, so the outcome of such a command is unknown. The checker itself allows for the
+//! remaining history, a rival that withdraws.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 
 use support::Value;
-use support::linearizable::{Connection, Request, Response, TcpConnection};
+use support::linearizable::{Connection, Framing, Operation, Request, Response, Spec, TcpConnection, check};
 
 use crate::line::Line;
+use crate::oracles::Outages;
+use crate::record::Record;
+use crate::rig::Rig;
 
 pub(super) struct QuorumReplies {
     key: String,
@@ -14,18 +22,35 @@ pub(super) struct QuorumReplies {
     connection: TcpConnection,
     /// For each proxy's `INFO`.
     lines: Vec<Line>,
-    faults_overlap: bool,
+    spec: Spec,
+    rig: Arc<Rig>,
+    record: Arc<Record>,
 }
 
 impl QuorumReplies {
-    pub(super) fn new(key: &str, addresses: &[String], faults_overlap: bool) -> Self {
+    pub(super) fn new(key: &str, addresses: &[String], spec: Spec, rig: &Arc<Rig>, record: &Arc<Record>) -> Self {
         Self {
             key: key.to_owned(),
             addresses: addresses.to_vec(),
             connection: TcpConnection::new(key, addresses),
             lines: addresses.iter().enumerate().map(|(proxy, address)| Line::new(proxy, address)).collect(),
-            faults_overlap,
+            spec,
+            rig: Arc::clone(rig),
+            record: Arc::clone(record),
         }
+    }
+
+    /// Whether only a held key explains the reply. A grant does not qualify, nor does the 0 of a renewal or a release.
+    fn shows_holder(&self, request: &Request, reply: &Value, during: &Range<Duration>) -> bool {
+        // A `WATCH` and its transaction always need a quorum.
+        if matches!(request.framing, Framing::Watch | Framing::Watched) {
+            return false;
+        }
+
+        let Range { start, end } = *during;
+        let on_free_key =
+            Operation { client: 0, proxy: 0, request: request.clone(), start, end, reply: Some(reply.clone()) };
+        check(&self.spec, &[on_free_key]).is_err()
     }
 
     async fn minority_decisions(&mut self, proxy: usize) -> Option<u64> {
@@ -36,17 +61,23 @@ impl QuorumReplies {
 
 impl Connection for QuorumReplies {
     async fn call(&mut self, proxy: usize, request: &Request) -> Response {
-        if !self.faults_overlap {
+        // These runs have one fault at a time.
+        if self.rig.cluster.is_some() || self.rig.sentinels.is_some() {
             return self.connection.call(proxy, request).await;
         }
 
         // A proxy that has closed the connection has restarted, and counts from zero.
         let before = self.minority_decisions(proxy).await.unwrap_or(0);
+        let sent = self.record.now();
         let response = self.connection.call(proxy, request).await;
+        let during = sent..self.record.now();
 
-        // A grant always needs a quorum, so `OK` stays in the history.
-        let may_lack_quorum = matches!(&response, Response::Reply(reply) if *reply != Value::ok());
-        if may_lack_quorum && self.minority_decisions(proxy).await > Some(before) {
+        if let Response::Reply(reply) = &response
+            && *reply != Value::ok()
+            && self.shows_holder(request, reply, &during)
+            && self.minority_decisions(proxy).await > Some(before)
+            && Outages::of(&self.rig, &self.record).may_lack_member(proxy, &during)
+        {
             // A failure must end the client's `WATCH`.
             self.connection = TcpConnection::new(&self.key, &self.addresses);
             return Response::Failed;
