@@ -92,6 +92,9 @@ struct Arguments {
     /// The routine round to begin with, to repeat it with the same seed
     #[arg(long, default_value_t = 0)]
     round: usize,
+    /// Plays one light routine round with only these events, named as in the report and separated by commas
+    #[arg(long)]
+    events: Option<routine::Selection>,
     /// With --only crowd: the number of session locks
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
     locks: u32,
@@ -211,6 +214,7 @@ fn main() -> ExitCode {
         fault_mix,
         load: arguments.load,
         first_round: arguments.round,
+        events: arguments.events,
         settings: arguments.settings,
     };
     let run = run_and_report(arguments.only, arguments.topology, arguments.locks, &run_options, &mut report);

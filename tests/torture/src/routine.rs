@@ -2,8 +2,8 @@
 //!
 //! Each round of the [`plan`] has a [`deployment`] of its own, in which [`events`] follow each other as soon as
 //! `primaries --wait` allows. Meanwhile each [`worker`] of the [`load`] competes for a lock, with raw [`commands`] or
-//! through real [`programs`], beside [`crowds`] and [`pipelines`]. All write their replies to the [`journal`]. The
-//! [`verdicts`] rest on that alone, and [`findings`] reports them.
+//! through real [`programs`], beside [`crowds`], [`pipelines`] and [`scenes`]. All write their replies to the
+//! [`journal`]. The [`verdicts`] rest on that alone, and [`findings`] reports them.
 
 mod claim;
 mod commands;
@@ -18,6 +18,7 @@ mod pipelines;
 mod plan;
 mod probes;
 mod programs;
+mod scenes;
 mod tap;
 mod timing;
 mod verdicts;
@@ -34,6 +35,7 @@ use self::findings::Findings;
 use self::journal::{Entries, Journal};
 use self::load::Load;
 use self::plan::Round;
+pub(crate) use self::plan::Selection;
 use crate::report::Outcome;
 use crate::run::RunOptions;
 
@@ -43,14 +45,19 @@ const CALM: Duration = Duration::from_secs(2);
 
 /// Returns the report, and the outcome.
 pub(crate) async fn run(options: &RunOptions, span: Duration) -> (String, Outcome) {
-    programs::build().await;
+    if options.events.is_none() {
+        programs::build().await;
+    }
     let mut left = span;
     let mut findings = Findings::default();
-    for round in plan::rounds(options.seed).skip(options.first_round) {
+    for mut round in plan::rounds(options.seed).skip(options.first_round) {
+        if let Some(selection) = &options.events {
+            round.select(selection);
+        }
         println!("{round}");
         let entries = play(options, &round, &mut left).await;
         findings.add(&round, &entries);
-        if left.is_zero() {
+        if left.is_zero() || options.events.is_some() {
             break;
         }
     }

@@ -18,6 +18,7 @@ use crate::record::{Record, Round};
 use crate::recovery::{self, Growth};
 use crate::report::{COUNTERS, Report};
 use crate::rig::{MARKING, QUARANTINE, REFILL, Rig};
+use crate::routine::Selection;
 use crate::score::Mode;
 
 /// Minimum number of fault phases. Detecting a memory or descriptor leak takes two idle measurements, one after each
@@ -44,6 +45,8 @@ pub(crate) struct RunOptions {
     pub(crate) load: u64,
     /// The number of routine rounds to skip.
     pub(crate) first_round: usize,
+    /// Replaces the events of the first routine round, which is then the only one.
+    pub(crate) events: Option<Selection>,
     /// Proxy settings that override the usual ones.
     pub(crate) settings: Vec<(String, String)>,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use support::contention::{Mode, Request};
 use support::{Value, unique_key};
 
-use super::journal::{Call, Grant, Reply, Step};
+use super::journal::{Call, Grant, Journal, Reply, Step};
 use super::verdicts::MAX_DELAY;
 use crate::line::words;
 use crate::lock_code::{EXTEND, RELEASE};
@@ -87,7 +87,9 @@ pub(super) struct Claim {
     pub(super) mode: Mode,
     pub(super) ttl: Duration,
     /// The `OWNER`, or the value of an adopted lock.
-    owner: String,
+    pub(super) owner: String,
+    /// Whether a command has failed, and so may still take effect.
+    pub(super) is_in_doubt: bool,
     pub(super) sends_owner: bool,
     /// When the client closes its connection, if its take has no reply yet.
     pub(super) disconnects_after: Option<Duration>,
@@ -108,6 +110,7 @@ impl Claim {
             mode: if let Kind::Permits(permits) = kind { Mode::Permits(permits) } else { Mode::Exclusive },
             ttl,
             owner: unique_key("owner"),
+            is_in_doubt: false,
             sends_owner: kind == Kind::Owner,
             disconnects_after: None,
             grant: Grant::default(),
@@ -129,7 +132,15 @@ impl Claim {
         }
     }
 
-    pub(super) fn update_validity(&mut self, call: &Call) {
+    /// Applies the call's outcome, and writes it to the journal.
+    pub(super) fn record(&mut self, call: &mut Call, lock: &str, journal: &Journal) {
+        let is_overdue = call.step.needs_lock() && call.during.end > self.valid_until;
+        if is_overdue && call.reply == Reply::No && journal.entries().meets_cut(call) {
+            call.step = Step::Overdue;
+        }
+        journal.add_call(lock, self.ttl, call);
+
+        self.is_in_doubt |= call.reply.is_failure();
         if call.reply == Reply::Yes && matches!(call.step, Step::Take(_) | Step::Renew) {
             self.valid_until = call.during.start + self.ttl * 98 / 100;
         }
@@ -159,6 +170,7 @@ impl Claim {
             }
             Value::Integer(0) => Reply::No,
             Value::Integer(1..) => Reply::Yes,
+            Value::Bulk(_) if step == Step::Read => Reply::Yes,
             _ if *value == Value::ok() => Reply::Yes,
             _ if value.is_null() => Reply::No,
             Value::Error(_) => Reply::Error(value.text()),
@@ -189,6 +201,7 @@ impl Claim {
             Step::Take(Duration::ZERO) | Step::TakeFree => take,
             Step::Take(wait) => format!("{take} WAIT {}", wait.as_millis()),
             Step::Release | Step::ReleaseAgain => format!("{prefix}UNLOCK {keys} {token}"),
+            Step::Reenter | Step::Leave | Step::Overdue | Step::Read => unreachable!("{step:?} has no native command"),
             _ if self.kind.renews_promptly() => extend,
             Step::Revive => format!("{extend} WAIT 10000"),
             Step::Renew if self.kind == Kind::Owner => take,
@@ -205,16 +218,20 @@ impl Claim {
         let is_valid = now + MAX_DELAY < self.valid_until;
         let script = match (step, self.kind) {
             (Step::Take(_) | Step::TakeFree, Kind::Hash) => HASH_TAKE,
-            (Step::Take(_) | Step::TakeFree, Kind::Reentrant) => ENTER,
-            (Step::Take(_) | Step::TakeFree, Kind::TakeOrKeep) => TAKE_OR_KEEP,
+            (Step::Take(_) | Step::TakeFree | Step::Reenter, Kind::Reentrant) => ENTER,
+            (Step::Take(_) | Step::TakeFree | Step::Reenter, Kind::TakeOrKeep) => TAKE_OR_KEEP,
             (Step::Take(_) | Step::TakeFree, _) => return (None, format!("SET {key} {value} NX PX {ttl}")),
             (Step::Renew | Step::Revive, Kind::Hash | Kind::Reentrant) => HASH_EXTEND,
             (Step::Renew | Step::Revive, _) => EXTEND,
             // A late or repeated `DEL` could hit the next holder on one server too.
             (Step::Release, Kind::Deleted) if is_valid => return (None, format!("DEL {key}")),
-            (Step::Release | Step::ReleaseAgain, Kind::Hash) => HASH_RELEASE,
-            (Step::Release | Step::ReleaseAgain, Kind::Reentrant) => LEAVE,
+            // After a failure the count is unknown, so the release ignores it.
+            (Step::Leave | Step::Release, Kind::Reentrant) if !self.is_in_doubt => LEAVE,
+            (Step::Release | Step::ReleaseAgain, Kind::Hash | Kind::Reentrant) => HASH_RELEASE,
             (Step::Release | Step::ReleaseAgain, _) => RELEASE,
+            (Step::Read, Kind::Hash | Kind::Reentrant) => return (None, format!("EXISTS {key}")),
+            (Step::Read, _) => return (None, format!("GET {key}")),
+            (Step::Reenter | Step::Leave | Step::Overdue, kind) => unreachable!("{kind:?} has no command for {step:?}"),
         };
         (Some(script), format!("{key} {value} {ttl}"))
     }

@@ -1,9 +1,10 @@
 //! A client that sends the commands of each kind of lock itself, and so sees every reply.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use support::Value;
+use support::{Random, Value};
 use tokio::time::{sleep, timeout};
 
 use super::claim::Claim;
@@ -18,6 +19,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Commands {
     pub(super) line: Line,
+    /// Idle connections, by proxy.
+    pool: BTreeMap<usize, Line>,
     addresses: Arc<[String]>,
     journal: Arc<Journal>,
 }
@@ -25,13 +28,27 @@ pub(super) struct Commands {
 impl Commands {
     pub(super) fn new(addresses: &Arc<[String]>, proxy: usize, journal: &Arc<Journal>) -> Self {
         let line = Line::new(proxy, &addresses[proxy]);
-        Self { line, addresses: Arc::clone(addresses), journal: Arc::clone(journal) }
+        Self { line, pool: BTreeMap::new(), addresses: Arc::clone(addresses), journal: Arc::clone(journal) }
     }
 
     /// Moves to that proxy, unless it is failing.
     pub(super) fn prefer(&mut self, proxy: usize) {
         if self.journal.failure_of(proxy).is_none() {
             self.move_to(proxy);
+        }
+    }
+
+    /// Switches to any proxy that is not failing, as a pool behind a balancer does.
+    pub(super) fn roam(&mut self, random: &mut Random) {
+        let count = self.addresses.len();
+        self.switch_to(self.journal.sound_proxy(random.below(count), count));
+    }
+
+    /// Keeps the previous connection open.
+    pub(super) fn switch_to(&mut self, proxy: usize) {
+        if proxy != self.line.proxy {
+            let next = self.pool.remove(&proxy).unwrap_or_else(|| Line::new(proxy, &self.addresses[proxy]));
+            self.pool.insert(self.line.proxy, std::mem::replace(&mut self.line, next));
         }
     }
 

@@ -45,7 +45,7 @@ impl Crowds {
     /// Repeats the crowds until the round stops, and returns their locks.
     pub(super) async fn run(mut self, crowds: Vec<Crowd>) -> Vec<(String, Kind)> {
         let mut locks = Vec::new();
-        while !self.journal.entries().is_stopping {
+        while !crowds.is_empty() && !self.journal.entries().is_stopping {
             let crowd @ Crowd { kind, demand, size } = crowds[locks.len() % crowds.len()];
             let lock = format!("{}:crowd/{}:{demand:?}:{size}", kind.prefix(), locks.len());
             println!("  {:.1?}: {lock}", self.journal.now());
@@ -126,7 +126,7 @@ async fn visit(worker: &mut Worker, demand: Demand, held_until: Instant) {
         let hold = Duration::from_millis(if matches!(worker.kind, Kind::Permits(_)) { 1_000 } else { 20 });
         sleep_until(held_until.max(Instant::now() + jitter(hold, &mut worker.random))).await;
     }
-    worker.release(request, claim).await;
+    worker.release(request, &mut claim).await;
 }
 
 fn jitter(mean: Duration, random: &mut Random) -> Duration {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use support::{Proxy, ProxyOptions, Relay, Server, ServerOptions};
 use tokio::process::Command;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::journal::{Cause, Journal};
@@ -42,6 +43,8 @@ pub(super) struct Deployment<'a> {
     pub(super) upstream: Server,
     pub(super) max_ttl: Duration,
     pub(super) has_moved: bool,
+    /// Those of the current event.
+    pub(super) scenes: JoinSet<()>,
 }
 
 impl<'a> Deployment<'a> {
@@ -59,6 +62,7 @@ impl<'a> Deployment<'a> {
             upstream,
             max_ttl: 2 * LONG_TTL,
             has_moved: false,
+            scenes: JoinSet::new(),
         };
         for _ in 0..round.members {
             deployment.add_server().await;

@@ -9,12 +9,17 @@ use tokio::time::sleep;
 use super::deployment::{Deployment, MOVING, Member};
 use super::journal::{Cause, Occurrence};
 use super::plan::{Client, Event, Operator, Primary, Proxy, SHORT_TTL};
+use super::scenes;
+use super::verdicts::{MAX_DELAY, lifetime};
+use crate::line::words;
 use crate::stepping::SteppingClock;
 
 /// The proxy's default. A slower member does not count for R.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time to copy a round's 2,000 locks, by which the guarantees extend `primaries --wait`.
 const REFILL_ROUND_TRIPS: u32 = 250;
+/// No client times out in this time, and a pending lock needs no excuse for its upstream.
+const BRIEF_FREEZE: Duration = Duration::from_millis(1_700);
 
 impl Deployment<'_> {
     /// Returns when the next event may follow. The error is the output of an operator's command that failed.
@@ -22,7 +27,11 @@ impl Deployment<'_> {
         // Consecutive failures of different members are the dangerous ones.
         let member = self.journal.entries().events.len() % self.members.len();
         let proxy = random.below(self.round.proxies);
-        let span = Duration::from_millis(random.between(1_000, 7_000));
+        let span = match event {
+            Event::LinkCut => scenes::CUT,
+            Event::UpstreamFreezes | Event::Proxy(Proxy::FreezesBriefly) => BRIEF_FREEZE,
+            _ => Duration::from_millis(random.between(1_000, 7_000)),
+        };
         let start = self.journal.now();
         println!("  {start:.1?}: {event:?} (member {member}, proxy {proxy}, {span:.1?})");
         self.check_proxies();
@@ -32,6 +41,8 @@ impl Deployment<'_> {
             Event::Primary(failure) => self.fail_primary(failure, member, span, random).await,
             Event::Proxy(failure) => outcome = self.fail_proxy(failure, proxy, span).await,
             Event::Site => outcome = self.fail_site(member, span).await,
+            Event::LinkCut => self.cut_link([member, member + 1].map(|site| site % 3), span).await,
+            Event::UpstreamFreezes => self.freeze_upstream(proxy, span).await,
             Event::Client(failure) => self.fail_clients(failure, proxy, span).await,
             Event::Operator(procedure) => outcome = self.follow(procedure, proxy).await,
         }
@@ -47,14 +58,22 @@ impl Deployment<'_> {
         let member = matches!(event, Event::Primary(_) | Event::Site).then_some(member);
         let waited = self.journal.now().saturating_sub(end);
         self.journal.entries().events.push(Occurrence { event, member, during: start..end, waited });
+        std::mem::take(&mut self.scenes).join_all().await;
         outcome
     }
 
     async fn fail_primary(&mut self, failure: Primary, index: usize, span: Duration, random: &mut Random) {
+        if failure == Primary::KilledAfterLateRenewals {
+            // The stray records are at the renewing proxy's site, which must survive.
+            let scenes = scenes::late_renewals(self, [index + 1, index + 2].map(|site| site % self.round.members));
+            self.scenes.spawn(scenes);
+            sleep(scenes::UNTIL_REPAIRED).await;
+        }
+
         let Member { server, clock, routes, .. } = &mut self.members[index];
         match failure {
             Primary::Restarts => server.restart().await,
-            Primary::Killed => {
+            Primary::Killed | Primary::KilledAfterLateRenewals => {
                 server.kill();
                 sleep(span).await;
                 server.restart().await;
@@ -98,14 +117,20 @@ impl Deployment<'_> {
                 sleep(span).await;
                 self.bring_back(&[index]).await?;
             }
-            Proxy::Freezes | Proxy::ClockStops => {
+            Proxy::Freezes | Proxy::FreezesBriefly => {
+                let scenes = scenes::waiting_releases(self, index, span, Vec::new()).await;
+                self.begin_outage(index, Cause::Isolation);
+                self.proxies[index].pause();
+                self.scenes.spawn(scenes);
+                sleep(span).await;
+                self.proxies[index].resume();
+            }
+            Proxy::ClockStops => {
                 self.begin_outage(index, Cause::Isolation);
                 self.proxies[index].pause();
                 sleep(span).await;
-                if failure == Proxy::ClockStops {
-                    // Some threads stop later than the first, and their clock must not run backwards.
-                    self.proxy_clocks[index].hold_back(span * 19 / 20);
-                }
+                // Some threads stop later than the first, and their clock must not run backwards.
+                self.proxy_clocks[index].hold_back(span * 19 / 20);
                 self.proxies[index].resume();
             }
             Proxy::CutOff => {
@@ -129,6 +154,28 @@ impl Deployment<'_> {
 
         self.members[site].server.restart().await;
         self.bring_back(&proxies).await
+    }
+
+    /// Returns when the locks that the cut may have blocked have expired.
+    async fn cut_link(&self, sites: [usize; 2], span: Duration) {
+        let scenes = scenes::across_cut(self, sites).await;
+        let mut routes = Vec::new();
+        for [from, to] in [sites, [sites[1], sites[0]]] {
+            routes.extend(self.members[to].routes.iter().skip(from).step_by(self.round.members));
+        }
+
+        let aftermath = MAX_DELAY + lifetime(self.round.ttl);
+        let start = self.journal.now();
+        self.journal.entries().cuts.push(start..start + span + aftermath);
+        tokio::join!(biased; impair(routes.into_iter(), Fault::Stall, span), scenes, sleep(span + aftermath));
+    }
+
+    async fn freeze_upstream(&mut self, proxy: usize, span: Duration) {
+        let scenes = scenes::waiting_releases(self, proxy, span, vec![words(&["GET", "data"])]).await;
+        self.upstream.pause();
+        self.scenes.spawn(scenes);
+        sleep(span).await;
+        self.upstream.resume();
     }
 
     async fn fail_clients(&self, failure: Client, proxy: usize, span: Duration) {

@@ -20,6 +20,8 @@ pub(super) struct Journal {
 pub(super) struct Entries {
     pub(super) events: Vec<Occurrence>,
     pub(super) outages: Vec<Outage>,
+    /// From each cut of a link until the locks that it may have blocked have expired.
+    pub(super) cuts: Vec<Period>,
     pub(super) locks: BTreeMap<String, Lock>,
     pub(super) timing: Timing,
     /// Operator's commands that failed, and proxies that panicked or exited.
@@ -83,12 +85,20 @@ pub(super) enum Step {
     /// With the time for which it may wait.
     Take(Duration),
     Renew,
+    /// The holder takes its lock again.
+    Reenter,
+    /// The holder undoes a re-entry, and keeps the lock.
+    Leave,
+    /// A holder's command that a cut link has delayed beyond the lock's validity, and that was refused.
+    Overdue,
+    /// A bystander asks whether the lock is held.
+    Read,
     Release,
     /// A release that need not find its lock: a retry, or one that a brief ttl did not outlast.
     ReleaseAgain,
     /// A renewal after the release, which must be refused.
     Revive,
-    /// A take after all workers have stopped, which must be granted.
+    /// A take after all rivals have stopped, which must be granted.
     TakeFree,
 }
 
@@ -173,6 +183,10 @@ impl Entries {
         self.locks.entry(name.to_owned()).or_default()
     }
 
+    pub(super) fn meets_cut(&self, call: &Call) -> bool {
+        self.cuts.iter().any(|cut| overlap(cut, &call.during))
+    }
+
     /// Returns the outages that the call may have met.
     pub(super) fn outages_of(&self, call: &Call) -> impl Iterator<Item = &Outage> {
         self.outages_at(call.proxy, call.during.clone())
@@ -200,6 +214,13 @@ impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let client = self.proxy.map_or("a program".to_owned(), |proxy| format!("proxy {proxy}"));
         write!(f, "{:.3?}, {client}, {:?}: {:?}", self.during, self.step, self.reply)
+    }
+}
+
+impl Step {
+    /// Whether a refusal tells a holder that it has lost its lock.
+    pub(super) fn needs_lock(self) -> bool {
+        matches!(self, Self::Renew | Self::Reenter | Self::Leave | Self::Release)
     }
 }
 

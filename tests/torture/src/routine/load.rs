@@ -35,10 +35,14 @@ impl Load {
     pub(super) async fn start(deployment: &Deployment<'_>) -> Self {
         let mut crew = Crew { deployment, workers: Vec::new(), locks: BTreeMap::new() };
         crew.add_commands();
-        crew.add_programs().await;
+        crew.add_roamers();
+        let is_full = deployment.run.events.is_none();
+        if is_full {
+            crew.add_programs().await;
+        }
 
         let probes = Probes::start(deployment);
-        let mut workers = pipelines::start(deployment).await;
+        let mut workers = if is_full { pipelines::start(deployment).await } else { JoinSet::new() };
         for worker in crew.workers {
             workers.spawn(worker.work());
         }
@@ -104,6 +108,14 @@ impl Crew<'_> {
         }
     }
 
+    fn add_roamers(&mut self) {
+        for kind in [Kind::Adopted, Kind::Reentrant, Kind::TakeOrKeep] {
+            for role in [Role::Roamer, Role::Roamer, Role::Bystander] {
+                self.add_raw(format!("{}:roaming/all", kind.prefix()), kind, role);
+            }
+        }
+    }
+
     async fn add_programs(&mut self) {
         let deployment = self.deployment;
         let languages = [Language::Python, Language::Node, Language::Go, Language::Java, Language::Rust];
@@ -150,7 +162,7 @@ impl Crew<'_> {
         let ttl = match role {
             Role::Keeper => SHORT_TTL,
             Role::Expirer => BRIEF_TTL,
-            Role::Racer | Role::Waiter => round.ttl,
+            Role::Racer | Role::Waiter | Role::Roamer | Role::Bystander | Role::Actor => round.ttl,
         };
         let random = Random::stream(round.seed, self.workers.len() as u64);
         self.workers.push(Worker { lock, kind, ttl, client, role, home, random, journal: Arc::clone(journal) });

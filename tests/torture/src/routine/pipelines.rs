@@ -125,10 +125,10 @@ impl Pipeliner {
 
     async fn call(&mut self, step: Step, claims: &mut [&mut Claim]) -> Vec<Call> {
         self.commands.prefer(self.home);
-        let calls = self.commands.pipeline(step, claims).await;
-        for (claim, call) in claims.iter_mut().zip(&calls) {
-            claim.update_validity(call);
-            self.journal.add_call(&claim.keys[0], claim.ttl, call);
+        let mut calls = self.commands.pipeline(step, claims).await;
+        for (claim, call) in claims.iter_mut().zip(&mut calls) {
+            let lock = claim.keys[0].clone();
+            claim.record(call, &lock, &self.journal);
         }
         calls
     }

@@ -1,6 +1,7 @@
 //! The rounds of a run, as a pure function of the seed.
 
 use std::fmt;
+use std::str::FromStr;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -67,6 +68,9 @@ pub(super) enum Event {
     Primary(Primary),
     Proxy(Proxy),
     Site,
+    /// Between two of three sites. It is more than one failure, so fewer guarantees apply.
+    LinkCut,
+    UpstreamFreezes,
     Client(Client),
     Operator(Operator),
 }
@@ -75,6 +79,7 @@ pub(super) enum Event {
 pub(super) enum Primary {
     Restarts,
     Killed,
+    KilledAfterLateRenewals,
     StopsWithData,
     Flushed,
     Freezes,
@@ -91,6 +96,7 @@ pub(super) enum Proxy {
     Restarts,
     Killed,
     Freezes,
+    FreezesBriefly,
     CutOff,
     ClockStops,
 }
@@ -141,6 +147,29 @@ const OTHERS: [Event; 18] = [
     Event::Operator(Operator::Adopts),
 ];
 
+/// These exist for their scenes. A round has each one that suits it.
+const STAGED: [Event; 4] = [
+    Event::LinkCut,
+    Event::UpstreamFreezes,
+    Event::Proxy(Proxy::FreezesBriefly),
+    Event::Primary(Primary::KilledAfterLateRenewals),
+];
+
+/// The events that the command line names.
+#[derive(Debug, Clone)]
+pub(crate) struct Selection(Vec<Event>);
+
+impl FromStr for Selection {
+    type Err = String;
+
+    fn from_str(names: &str) -> Result<Self, String> {
+        let all = [&BLOCKING[..], &OTHERS, &STAGED].concat();
+        let find = |name| all.iter().copied().find(|event| format!("{event:?}") == name);
+        let events: Option<_> = names.split(',').map(find).collect();
+        events.map(Self).ok_or_else(|| format!("the events are {all:?}"))
+    }
+}
+
 pub(super) struct Round {
     pub(super) number: usize,
     pub(super) seed: u64,
@@ -159,6 +188,13 @@ impl Round {
     pub(super) fn has_many_proxies(&self) -> bool {
         self.proxies > 4
     }
+
+    /// Replaces the events, and drops the crowds. Any event may block a lock, so the ttl is short.
+    pub(super) fn select(&mut self, selection: &Selection) {
+        self.events.clone_from(&selection.0);
+        self.crowds.clear();
+        self.ttl = SHORT_TTL;
+    }
 }
 
 impl fmt::Display for Round {
@@ -176,10 +212,18 @@ pub(super) fn rounds(seed: u64) -> impl Iterator<Item = Round> {
     let mut deck = std::iter::repeat_with(move || all_crowds(&mut shuffler)).flatten();
     let schedules = std::iter::repeat_with(move || deal(&mut random)).flatten();
     schedules.enumerate().map(move |(number, (ttl, mut events))| {
-        // It leaves four members, and the next change would have to wait for ten minutes.
-        events.sort_by_key(|event| *event == Event::Operator(Operator::ChangesMembers));
-
         let (members, round_trip_ms, proxies) = LAYOUTS[number % LAYOUTS.len()];
+        events.extend(STAGED.into_iter().filter(|event| match event {
+            Event::LinkCut => ttl == SHORT_TTL && members == 3,
+            Event::Proxy(_) => ttl == SHORT_TTL,
+            // The window for a late renewal is half a round trip.
+            Event::Primary(_) => round_trip_ms == 60,
+            _ => true,
+        }));
+        // A cut is first, since an earlier failure's leftovers would add to it. A change of the members is last: it leaves
+        // four, and the next change would have to wait for ten minutes.
+        events.sort_by_key(|event| (*event != Event::LinkCut, *event == Event::Operator(Operator::ChangesMembers)));
+
         let mut crowds = if round_trip_ms == 60 { DISTANT_CROWDS.to_vec() } else { Vec::new() };
         crowds.extend(deck.by_ref().take(CROWDS_PER_ROUND - crowds.len()));
 

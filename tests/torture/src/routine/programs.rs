@@ -119,6 +119,7 @@ impl Library {
             Step::Take(_) | Step::TakeFree => format!("acquire {key} {}", claim.ttl.as_millis()),
             Step::Renew | Step::Revive => format!("extend {key} {}", claim.ttl.as_millis()),
             Step::Release | Step::ReleaseAgain => format!("release {key}"),
+            Step::Reenter | Step::Leave | Step::Overdue | Step::Read => unreachable!("no library is sent {step:?}"),
         };
         match self.driver.order(&order).await.expect("the driver runs").trim() {
             "held" | "extended" | "released" => Reply::Yes,

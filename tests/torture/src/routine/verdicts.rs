@@ -1,4 +1,5 @@
-//! Judges the history of one lock. A primary's failure excuses nothing: only that of a proxy or a client does.
+//! Judges the history of one lock. A primary's failure excuses nothing: only that of a proxy or a client does,
+//! or a cut link.
 //!
 //! All limits follow from the configured delays. A starved machine widens none: it turns a violation into a suspicion.
 
@@ -30,6 +31,8 @@ pub(super) enum Harm {
     Revived,
     Blocked,
     FalseNull,
+    /// A read showed a held lock as free.
+    FalseRead,
     Overtaken,
     /// The lock stayed free while clients kept asking for it.
     Idle,
@@ -85,10 +88,10 @@ pub(super) fn lifetime(ttl: Duration) -> Duration {
     ttl * 105 / 100
 }
 
-/// Returns the periods in which a request whose client or proxy has failed may block the lock.
+/// Returns the periods in which a cut link, or a request whose client or proxy has failed, may block the lock.
 fn uncovered(entries: &Entries, lock: &Lock) -> Vec<Period> {
     let mut abandoned = Vec::new();
-    for call in lock.calls.iter().filter(|call| !matches!(call.step, Step::Renew | Step::Revive)) {
+    for call in lock.calls.iter().filter(|call| !matches!(call.step, Step::Renew | Step::Revive | Step::Read)) {
         match (call.proxy, &call.reply) {
             (Some(proxy), Reply::Error(_) | Reply::Missing | Reply::GaveUp) => {
                 abandoned.push((proxy, call.during.clone()));
@@ -99,6 +102,7 @@ fn uncovered(entries: &Entries, lock: &Lock) -> Vec<Period> {
     }
 
     let mut periods: Vec<_> = lock.crashes.iter().map(|at| *at..*at + lifetime(lock.ttl)).collect();
+    periods.extend_from_slice(&entries.cuts);
     for (proxy, during) in abandoned {
         for outage in entries.outages_at(Some(proxy), during.clone()) {
             let last_write = match outage.cause {
@@ -161,12 +165,19 @@ impl Judge<'_> {
             self.verdict.interrupted += 1;
             return;
         }
-        if !self.is_covered(&call.during) {
+        // Across a cut link a command may fail or wait, but its answer must be true.
+        let is_across_cut = self.entries.meets_cut(call);
+        let is_judged = if is_across_cut {
+            !call.reply.is_failure() && call.step != Step::Revive
+        } else {
+            self.is_covered(&call.during)
+        };
+        if !is_judged {
             self.verdict.uncovered += 1;
             return;
         }
 
-        let delay = if self.is_isolated(call) { Duration::ZERO } else { self.delay(call) };
+        let delay = if is_across_cut || self.is_isolated(call) { Duration::ZERO } else { self.delay(call) };
         if self.is_starved(&call.during) {
             self.verdict.starved += 1;
         } else {
@@ -174,9 +185,11 @@ impl Judge<'_> {
         }
 
         let harm = match (call.step, &call.reply) {
+            (Step::TakeFree, Reply::No) if is_across_cut => Harm::Revived,
             (Step::TakeFree, reply) if *reply != Reply::Yes => Harm::Blocked,
             (_, reply) if reply.is_failure() => Harm::Error,
-            (Step::Renew | Step::Release, Reply::No) => Harm::Lost,
+            (step, Reply::No) if step.needs_lock() => Harm::Lost,
+            (Step::Read, Reply::No) if self.is_held_throughout(&call.during) => Harm::FalseRead,
             (Step::Revive, Reply::Yes) => Harm::Revived,
             _ if delay > MAX_DELAY + USUAL_ROUND_TRIPS * self.entries.timing.round_trip(&call.during) => Harm::Late,
             _ => return,
@@ -217,6 +230,10 @@ impl Judge<'_> {
             free_since = free_since.max(hold.end);
         }
         longest.max(call.during.end.saturating_sub(free_since))
+    }
+
+    fn is_held_throughout(&self, period: &Period) -> bool {
+        self.lock.holds.iter().any(|hold| hold.request.answered <= period.start && period.end <= hold.until)
     }
 
     fn is_covered(&self, period: &Period) -> bool {

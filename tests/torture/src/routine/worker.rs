@@ -35,6 +35,12 @@ pub(super) enum Role {
     Keeper,
     /// Takes the lock with a brief ttl, and lets it expire.
     Expirer,
+    /// Polls with the same value each time, re-enters if its kind of lock can, and sends each command to any proxy.
+    Roamer,
+    /// Only reads, through any proxy.
+    Bystander,
+    /// Sends what its scene prescribes.
+    Actor,
 }
 
 pub(super) struct Worker {
@@ -52,15 +58,24 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) async fn work(mut self) {
+        let mut reused = None;
         while !self.journal.entries().is_stopping {
             let longest_pause_ms = if self.role == Role::Expirer { 900 } else { 150 };
             sleep(Duration::from_millis(self.random.between(50, longest_pause_ms))).await;
 
             let mut claim = self.claim();
+            if self.role == Role::Bystander {
+                self.read(&mut claim).await;
+                continue;
+            }
+
+            claim.owner = reused.unwrap_or(claim.owner);
             let wait = self.wait();
             if let Some(request) = self.take(&mut claim, wait).await {
-                self.use_lock(request, claim).await;
+                self.use_lock(request, &mut claim).await;
             }
+            // On one server too, a command in doubt could hit the next grant with its value.
+            reused = (self.role == Role::Roamer && !claim.is_in_doubt).then_some(claim.owner);
         }
     }
 
@@ -89,7 +104,9 @@ impl Worker {
 
     /// Returns the request if it was granted.
     pub(super) async fn take(&mut self, claim: &mut Claim, wait: Duration) -> Option<Request> {
-        if let Client::Commands(commands) = &mut self.client {
+        if !self.has_pool()
+            && let Client::Commands(commands) = &mut self.client
+        {
             commands.prefer(self.home);
         }
         let take = self.call(Step::Take(wait), claim).await;
@@ -106,9 +123,9 @@ impl Worker {
         None
     }
 
-    pub(super) async fn release(&mut self, request: Request, mut claim: Claim) {
+    pub(super) async fn release(&mut self, request: Request, claim: &mut Claim) {
         let stopped = self.journal.now();
-        let is_released = self.call_anywhere(Step::Release, &mut claim).await == Reply::Yes;
+        let is_released = self.call_anywhere(Step::Release, claim).await == Reply::Yes;
 
         // A program that renews by itself reports only at the end whether it has kept the lock.
         let until = match (self.renews_itself(), is_released) {
@@ -119,16 +136,34 @@ impl Worker {
         let request = Request { released: Some(self.journal.now()), ..request };
         self.journal.entries().lock(&self.lock).add_hold(Hold { request, grant: claim.grant.clone(), until });
 
-        if is_released && matches!(self.client, Client::Commands(_)) && self.random.percent(20) {
-            self.call(Step::Revive, &mut claim).await;
+        // Across a cut link this may revive the lock, and a reused value would then re-enter it.
+        let may_renew = matches!(self.client, Client::Commands(_)) && !self.has_pool();
+        if is_released && may_renew && self.random.percent(20) {
+            self.call(Step::Revive, claim).await;
         }
     }
 
-    async fn use_lock(&mut self, mut request: Request, mut claim: Claim) {
+    /// Returns the time by which the lock is free.
+    pub(super) fn let_expire(&self, mut request: Request, claim: &Claim) -> Duration {
+        let expiry = request.answered + lifetime(claim.ttl) + self.margin(&request);
+        request.released = Some(expiry);
+        let hold = Hold { request, grant: claim.grant.clone(), until: claim.valid_until };
+        self.journal.entries().lock(&self.lock).add_hold(hold);
+        expiry
+    }
+
+    /// A read that shows a holder needs the same reason as a null.
+    async fn read(&mut self, claim: &mut Claim) {
+        let read = self.call(Step::Read, claim).await;
+        if read.reply == Reply::Yes {
+            self.journal.entries().lock(&self.lock).requests.push(claim.request(&read, self.home));
+        }
+    }
+
+    async fn use_lock(&mut self, mut request: Request, claim: &mut Claim) {
         if self.role == Role::Expirer {
-            request.released = Some(request.answered + lifetime(claim.ttl) + self.margin(&request));
-            let hold = Hold { request, grant: claim.grant, until: claim.valid_until };
-            return self.journal.entries().lock(&self.lock).add_hold(hold);
+            self.let_expire(request, claim);
+            return;
         }
 
         let misbehaviour = self.misbehaviour();
@@ -137,13 +172,33 @@ impl Worker {
         {
             commands.line.reset();
             if misbehaviour == Some(Misbehaviour::Crashes) {
+                claim.is_in_doubt = true;
                 request.released = Some(request.answered);
                 self.journal.entries().lock(&self.lock).crashes.push(request.answered);
                 return self.journal.entries().lock(&self.lock).requests.push(request);
             }
         }
-        self.hold(&mut claim).await;
+        if self.role != Role::Roamer || self.reenter(claim).await {
+            self.hold(claim).await;
+        }
         self.release(request, claim).await;
+    }
+
+    /// Returns whether the client can still rely on its lock. Nothing is retried, since it might count twice.
+    async fn reenter(&mut self, claim: &mut Claim) -> bool {
+        let steps: &[_] = match self.kind {
+            Kind::Reentrant => &[Step::Reenter, Step::Leave],
+            Kind::TakeOrKeep => &[Step::Reenter],
+            _ => &[],
+        };
+        for &step in steps {
+            let call = self.call(step, claim).await;
+            if call.reply != Reply::Yes || call.during.end > claim.valid_until {
+                claim.is_in_doubt = true;
+                return false;
+            }
+        }
+        true
     }
 
     /// An adopted lock outlasts its ttl by three round trips, or by four times a slow write (docs/protocol.md).
@@ -187,7 +242,11 @@ impl Worker {
         self.call(step, claim).await.reply
     }
 
-    async fn call(&mut self, step: Step, claim: &mut Claim) -> Call {
+    pub(super) async fn call(&mut self, step: Step, claim: &mut Claim) -> Call {
+        if let (Role::Roamer | Role::Bystander, Client::Commands(commands)) = (self.role, &mut self.client) {
+            commands.roam(&mut self.random);
+        }
+
         let sent = self.journal.now();
         let of_program = |reply| Call { proxy: None, step, during: sent..self.journal.now(), reply };
         let mut call = match &mut self.client {
@@ -200,8 +259,7 @@ impl Worker {
             call.step = Step::ReleaseAgain;
         }
 
-        claim.update_validity(&call);
-        self.journal.add_call(&self.lock, claim.ttl, &call);
+        claim.record(&mut call, &self.lock, &self.journal);
         call
     }
 
@@ -216,6 +274,10 @@ impl Worker {
     fn misbehaviour(&self) -> Option<Misbehaviour> {
         let (misbehaviour, proxy) = self.journal.entries().misbehaviour?;
         (proxy == self.home).then_some(misbehaviour)
+    }
+
+    fn has_pool(&self) -> bool {
+        matches!(self.role, Role::Roamer | Role::Bystander | Role::Actor)
     }
 
     fn renews_itself(&self) -> bool {

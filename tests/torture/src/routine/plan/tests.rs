@@ -3,7 +3,7 @@ use super::*;
 #[test]
 fn four_rounds_have_every_event() {
     let events: Vec<_> = rounds(7).take(4).flat_map(|round| round.events).collect();
-    assert!(BLOCKING.iter().chain(&OTHERS).all(|event| events.contains(event)));
+    assert!(BLOCKING.iter().chain(&OTHERS).chain(&STAGED).all(|event| events.contains(event)));
 }
 
 #[test]

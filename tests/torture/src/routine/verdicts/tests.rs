@@ -178,3 +178,31 @@ fn two_holders_fail_on_a_starved_machine_too() {
     let lock = Lock::default().turn(0, [0, 20], Some(500)).turn(0, [100, 120], Some(600));
     assert_eq!(with_stall(&lock, ms(0)..ms(600)), [1, 0, 2]);
 }
+
+#[test]
+fn a_cut_link_excuses_failures_and_nulls_but_no_loss_or_return() {
+    let mut entries = entries(None);
+    entries.cuts.push(ms(1_000)..ms(9_000));
+    let harm = |lock: Lock| judge(&entries, &lock).violations.first().map(|violation| violation.harm);
+    for (step, reply, expected) in [
+        (Step::Renew, Reply::Missing, None),
+        (Step::Renew, Reply::Yes, None),
+        (Step::Revive, Reply::Yes, None),
+        (Step::Overdue, Reply::No, None),
+        (Step::Renew, Reply::No, Some(Harm::Lost)),
+        (Step::Reenter, Reply::No, Some(Harm::Lost)),
+        (Step::Release, Reply::No, Some(Harm::Lost)),
+        (Step::TakeFree, Reply::No, Some(Harm::Revived)),
+    ] {
+        assert_eq!(harm(Lock::default().call(1, step, [2_000, 7_000], reply)), expected, "{step:?}");
+    }
+    assert_eq!(harm(Lock::default().turn(0, [8_000, 8_020], None)), None);
+    assert_eq!(harm(Lock::default().turn(0, [9_100, 9_120], None)), Some(Harm::FalseNull));
+}
+
+#[test]
+fn a_read_shows_a_certain_holder() {
+    let free_at = |at| Lock::default().turn(0, [0, 20], Some(500)).call(0, Step::Read, [at, at + 20], Reply::No);
+    assert_eq!(harms(&free_at(100), None), [Harm::FalseRead]);
+    assert_eq!(harms(&free_at(490), None), []);
+}
