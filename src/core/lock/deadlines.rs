@@ -7,7 +7,7 @@
 //! | a rescue | [`RESCUE_TIME`] after it first needed one |
 //! | a quorum | its [horizon](Deadlines::horizon) |
 //!
-//! Whatever it has waited for, it changes no count later than [`COUNT_CHANGE_TIME`] after its arrival.
+//! Whatever it has waited for, it changes no count later than [`COUNT_CHANGE_TIME`] after its session has dequeued it.
 
 use core::time::Duration;
 
@@ -27,7 +27,7 @@ pub enum Outlook {
 
 #[derive(Debug, Clone, Copy)]
 pub struct Deadlines {
-    arrived: Moment,
+    dequeued: Moment,
     began: Moment,
     contention: Duration,
     contended_at: Moment,
@@ -35,8 +35,8 @@ pub struct Deadlines {
 }
 
 impl Deadlines {
-    pub fn new(arrived: Moment, began: Moment, contention: Duration) -> Self {
-        Self { arrived, began, contention, contended_at: began.after(contention), rescue_end: None }
+    pub fn new(dequeued: Moment, began: Moment, contention: Duration) -> Self {
+        Self { dequeued, began, contention, contended_at: began.after(contention), rescue_end: None }
     }
 
     pub const fn began(&self) -> Moment {
@@ -44,7 +44,7 @@ impl Deadlines {
     }
 
     pub fn for_counts(&self) -> Moment {
-        self.arrived.after(COUNT_CHANGE_TIME)
+        self.dequeued.after(COUNT_CHANGE_TIME)
     }
 
     pub const fn for_rivals(&self) -> Moment {

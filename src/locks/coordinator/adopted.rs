@@ -247,7 +247,7 @@ impl<'a> Execution<'a> {
             max_ttl,
             client,
             deadlines: Deadlines::new(
-                code.arrived.unwrap_or(patience.began),
+                code.dequeued.unwrap_or(patience.began),
                 patience.began,
                 coordinator.contention_time(),
             ),

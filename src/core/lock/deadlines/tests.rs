@@ -4,7 +4,7 @@ fn at(ms: u64) -> Moment {
     Moment::from_micros(ms * 1_000)
 }
 
-/// It arrives at 0, and begins a second later.
+/// It is dequeued at 0, and begins a second later.
 fn command() -> Deadlines {
     Deadlines::new(at(0), at(1_000), Duration::from_secs(2))
 }

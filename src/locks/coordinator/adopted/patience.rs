@@ -82,7 +82,7 @@ impl Coordinator {
             last_write.take_if(|(last, _)| last.window.started > arrived);
         }
 
-        let read_at = code.arrived.into_iter().chain(client.last_input()).fold(began, Moment::min);
+        let read_at = code.dequeued.into_iter().chain(client.last_input()).fold(began, Moment::min);
         let stalled_until = Moment::from_micros(client.pipeline.stalled_until.load(Ordering::Relaxed));
         let is_delayed = stalled_until > read_at.after(self.prompt_time());
         if is_delayed {
