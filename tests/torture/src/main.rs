@@ -220,13 +220,18 @@ fn main() -> ExitCode {
     let run = run_and_report(arguments.only, arguments.topology, arguments.locks, &run_options, &mut report);
     let (text, outcome) = runtime.expect("a runtime can be made").block_on(run);
     println!("\n{text}");
+    save_report(&text, &only, name);
+    ExitCode::from(outcome as u8)
+}
+
+/// The file is named after the variables in `only`, and the server.
+fn save_report(text: &str, only: &str, server: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results");
-    let kind: Vec<&str> = only.split(' ').filter_map(|word| Some(word.split_once('=')?.1)).chain([name]).collect();
+    let kind: Vec<&str> = only.split(' ').filter_map(|word| Some(word.split_once('=')?.1)).chain([server]).collect();
     let file = folder.join(kind.join("-")).with_extension("md");
     let written = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, text));
     written.unwrap_or_else(|error| panic!("{} cannot be written: {error}", file.display()));
     println!("written to {}", file.display());
-    ExitCode::from(outcome as u8)
 }
 
 /// Returns the report's text, and the outcome.
