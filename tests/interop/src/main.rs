@@ -16,15 +16,16 @@ mod stage;
 mod stalls;
 mod states;
 
+use std::iter::from_fn;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::Mutex;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use programs::{Kind, Program};
 use stage::Stage;
-use tokio::sync::{Mutex, Semaphore};
-use tokio::task::JoinSet;
+use tokio::runtime::Handle;
 
 const CONCURRENT_PROGRAMS: usize = 2;
 
@@ -42,27 +43,25 @@ async fn main() -> ExitCode {
         return ExitCode::from(64);
     }
 
-    let stage = Arc::new(Stage::set().await);
-    let slots = Arc::new(Semaphore::new(CONCURRENT_PROGRAMS));
-    // Keeps the output of a failed program contiguous.
-    let printing = Arc::new(Mutex::new(()));
-    let mut running = JoinSet::new();
-    for program in programs {
-        let (stage, slots, printing) = (Arc::clone(&stage), Arc::clone(&slots), Arc::clone(&printing));
-        running.spawn(async move {
-            let _slot = slots.acquire_owned().await.expect("the semaphore is never closed");
-            let began = Instant::now();
-            let outcome = run(&program, &stage).await;
-            let _printing = printing.lock().await;
-            report(&program, began.elapsed(), &outcome);
-            outcome.is_ok()
-        });
-    }
+    let stage = Stage::set().await;
+    let runtime = Handle::current();
+    let queue = Mutex::new(programs.iter());
+    let next = || queue.lock().expect("no program runs under the lock").next();
+    let passes = |program: &&Program| {
+        let began = Instant::now();
+        let outcome = runtime.block_on(run(program, &stage));
+        report(program, began.elapsed(), &outcome);
+        outcome.is_ok()
+    };
 
-    let outcomes = running.join_all().await;
-    let passed = outcomes.iter().filter(|passed| **passed).count();
-    println!("{passed} passed, {} failed", outcomes.len() - passed);
-    if passed == outcomes.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    // The kernel kills a program when the thread that started it exits. So each has a thread that waits for it.
+    let passed: usize = thread::scope(|scope| {
+        let workers = [(); CONCURRENT_PROGRAMS].map(|()| scope.spawn(|| from_fn(next).filter(passes).count()));
+        workers.into_iter().map(|worker| worker.join().expect("no check panics")).sum()
+    });
+
+    println!("{passed} passed, {} failed", programs.len() - passed);
+    if passed == programs.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// A failed check: its description, and the output of the program under test.
@@ -75,27 +74,24 @@ async fn run(program: &Program, stage: &Stage) -> Result<String, Failure> {
     let own = stage.of_one_program(&program.name).await;
     match program.kind {
         Kind::Program => programs::run(program, &own.environment, TIMEOUT).await,
-        Kind::OwnLocks => on_this_thread(|| states::check(program, &own.environment, TIMEOUT)),
-        Kind::Moving => on_this_thread(|| moving::check(program, TIMEOUT)),
+        Kind::OwnLocks => states::check(program, &own.environment, TIMEOUT).await,
+        Kind::Moving => moving::check(program, TIMEOUT).await,
         Kind::Sharing => sharing::check(program, stage, &own.environment, TIMEOUT).await,
         Kind::Example => hosts::check(program, stage, &own.environment, TIMEOUT).await,
         Kind::Library => {
             exclusion::check(program, stage, &own.environment, TIMEOUT).await?;
             adoption::check(program, &own.environment, TIMEOUT).await
         }
-        Kind::Redisson => on_this_thread(|| redisson::check(program, TIMEOUT)),
-        Kind::SpringBoot => on_this_thread(|| redisson::spring_boot::check(program, TIMEOUT)),
-        Kind::Stalls => on_this_thread(|| stalls::check(program, TIMEOUT)),
+        Kind::Redisson => redisson::check(program, TIMEOUT).await,
+        Kind::SpringBoot => redisson::spring_boot::check(program, TIMEOUT).await,
+        Kind::Stalls => stalls::check(program, TIMEOUT).await,
         Kind::OneServer => adoption::check(program, &own.environment, TIMEOUT).await,
     }
 }
 
-/// Runs a future that the compiler cannot prove to be `Send`.
-fn on_this_thread<F: Future>(future: impl FnOnce() -> F) -> F::Output {
-    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(future()))
-}
-
 fn report(program: &Program, took: Duration, outcome: &Result<String, Failure>) {
+    // Keeps the output of a failed program contiguous.
+    let _stdout = std::io::stdout().lock();
     match outcome {
         Ok(last_line) => println!("{:<28} ok      {:>4} s  {last_line}", program.name, took.as_secs()),
         Err(failure) => {

@@ -97,7 +97,7 @@ fn subfolders(folder: &Path) -> Vec<PathBuf> {
     entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
 }
 
-/// Builds the command that runs a test program. The kernel kills that process when the test runner exits.
+/// Builds the command that runs a test program. The kernel kills that process when the thread that starts it exits.
 pub(crate) fn command(program: &Program, environment: &Environment) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "--"]).arg(&program.run);
