@@ -31,10 +31,12 @@ impl World {
         }
 
         let now = self.now;
-        for ((lock, capacity), changes) in self.changes_by_lock() {
+        let joined = self.joined_locks();
+        for ((lock, capacity), changes) in self.changes_by_lock(&joined) {
             for (from, until) in vacancies(changes, capacity) {
                 self.now = until;
-                let excuse = self.has_orphan(lock, from).then_some(Excuse::Orphan);
+                let mut locks = (lock..).take_while(|it| *it == lock || joined.contains(it));
+                let excuse = locks.any(|lock| self.has_orphan(lock, from)).then_some(Excuse::Orphan);
                 let what = format!("no client has got the free lock for {} ms", until - from);
                 self.judge(Oracle::Progress, Some(lock), excuse, what);
             }
@@ -42,13 +44,20 @@ impl World {
         self.now = now;
     }
 
+    fn answered_requests(&self) -> impl Iterator<Item = &Request> {
+        self.ledger.requests.iter().filter(|it| it.reply != Reply::Pending)
+    }
+
+    /// Returns the locks that an `RMLOCK` joins to the previous one.
+    fn joined_locks(&self) -> BTreeSet<usize> {
+        self.answered_requests().flat_map(|it| it.client.locks().skip(1)).collect()
+    }
+
     /// The key is a lock's number, and how many holders leave nothing of it free.
-    fn changes_by_lock(&self) -> BTreeMap<(usize, u16), Vec<(Ms, Change)>> {
-        let requests = || self.ledger.requests.iter().filter(|it| it.reply != Reply::Pending);
-        let joined: BTreeSet<usize> = requests().flat_map(|it| it.client.locks().skip(1)).collect();
+    fn changes_by_lock(&self, joined: &BTreeSet<usize>) -> BTreeMap<(usize, u16), Vec<(Ms, Change)>> {
         let mut by_lock = BTreeMap::<_, Vec<_>>::new();
 
-        for request @ Request { client, asked, answered, .. } in requests() {
+        for request @ Request { client, asked, answered, .. } in self.answered_requests() {
             let key = match client.kind {
                 Kind::Permit => (client.lock, client.permits()),
                 _ => ((0..=client.lock).rfind(|lock| !joined.contains(lock)).unwrap_or(0), 1),
