@@ -239,6 +239,20 @@ func TestTheNextCallGetsPastTwoSilentProxies(t *testing.T) {
 	expect(t, client.Hold(context.Background(), lock, nothing), nil)
 }
 
+func TestReadersShareAConnectionIfNoOtherCanBeOpened(t *testing.T) {
+	t.Parallel()
+	url, _ := faulty(t, "refuse", "UNLOCK")
+	client, outcomes := connectTo(t, url), make(chan error, 8)
+	lock := redlock.Lock{Keys: []string{"go:refused"}, Wait: redlock.NoWait, Shared: true}
+	expect(t, client.Hold(context.Background(), lock, nothing), nil)
+	for range cap(outcomes) {
+		go func() { outcomes <- client.Hold(context.Background(), lock, nothing) }()
+	}
+	for range cap(outcomes) {
+		expect(t, <-outcomes, nil)
+	}
+}
+
 // It is not parallel, since it replaces the output of the default logger.
 func TestABrokenLockIsReported(t *testing.T) {
 	client, ctx := connectTo(t, os.Getenv("PROXIES")), context.Background()

@@ -1,6 +1,7 @@
 package redlock
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -20,6 +21,8 @@ const (
 	// Further idle connections are kept for this long, so that a busy key does not reconnect for each request.
 	trimDelay   = time.Second
 	maxBypasses = 100
+	// For how long a line is not bypassed after a bypass has failed to connect.
+	bypassPause = 5 * time.Second
 	// While one connection of a line waits for its replies, the other sends the next batch.
 	connectionsPerLine = 2
 	longestBatch       = 256
@@ -57,12 +60,19 @@ func (p *proxy) report(err error) {
 
 // sendAlone sends a request on a connection of its own. The end of ctx closes that, which cancels a wait at the proxy.
 func (p *proxy) sendAlone(ctx context.Context, limit time.Duration, words []any) (any, error) {
-	var own *connection
+	return p.sendOn(ctx, p.borrow(p.options), limit, words)
+}
+
+func (p *proxy) borrow(options redis.Options) *connection {
 	select {
-	case own = <-p.idle:
+	case own := <-p.idle:
+		return own
 	default:
-		own = p.connection()
+		return p.connection(options)
 	}
+}
+
+func (p *proxy) sendOn(ctx context.Context, own *connection, limit time.Duration, words []any) (any, error) {
 	stop := context.AfterFunc(ctx, own.close)
 	request := newCall(context.Background(), limit, func() []any { return words })
 	// A proxy that shuts down closes the connection after its error, and a request on that would be in doubt.
@@ -109,10 +119,19 @@ type connection struct {
 	client *redis.Client
 	stop   func() bool
 	closed context.Context
+	// No command is written to a socket before its handshake has ended.
+	hasHandshake *atomic.Bool
 }
 
-func (p *proxy) connection() *connection {
-	options := p.options
+func (p *proxy) connection(options redis.Options) *connection {
+	hasHandshake, onConnect := new(atomic.Bool), options.OnConnect
+	options.OnConnect = func(ctx context.Context, conn *redis.Conn) (err error) {
+		if onConnect != nil {
+			err = onConnect(ctx, conn)
+		}
+		hasHandshake.Store(err == nil)
+		return err
+	}
 	dial := options.Dialer
 	if dial == nil {
 		dial = (&net.Dialer{}).DialContext
@@ -128,7 +147,7 @@ func (p *proxy) connection() *connection {
 		return socket, nil
 	}
 	client := redis.NewClient(&options)
-	return &connection{client, context.AfterFunc(p.closed, func() { _ = client.Close() }), p.closed}
+	return &connection{client, context.AfterFunc(p.closed, func() { _ = client.Close() }), p.closed, hasHandshake}
 }
 
 func (c *connection) close() {
@@ -195,13 +214,14 @@ type claim struct {
 // The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
 // in flight, a command bypasses the line on a connection of its own.
 type line struct {
-	proxy    *proxy
-	mutex    sync.Mutex
-	queue    []*call
-	senders  int
-	idle     []*connection
-	holders  map[string]any
-	bypasses atomic.Int64
+	proxy       *proxy
+	mutex       sync.Mutex
+	queue       []*call
+	senders     int
+	idle        []*connection
+	holders     map[string]any
+	bypasses    atomic.Int64
+	pausedUntil time.Time
 }
 
 func newLine(p *proxy) *line { return &line{proxy: p, holders: map[string]any{}} }
@@ -212,11 +232,11 @@ func (l *line) send(ctx context.Context, c claim, limit time.Duration, words fun
 		return nil, unsentError{redis.ErrClosed}
 	}
 	l.mutex.Lock()
-	if l.hasRival(c) && l.bypasses.Load() < maxBypasses {
+	if l.hasRival(c) && l.bypasses.Load() < maxBypasses && !l.isPaused() {
 		l.bypasses.Add(1)
 		defer l.bypasses.Add(-1)
 		l.mutex.Unlock()
-		return l.proxy.sendAlone(ctx, limit, words())
+		return l.bypass(ctx, c, limit, words)
 	}
 
 	for _, key := range c.keys {
@@ -237,6 +257,25 @@ func (l *line) send(ctx context.Context, c claim, limit time.Duration, words fun
 		return nil, context.Cause(ctx)
 	}
 }
+
+func (l *line) bypass(ctx context.Context, c claim, limit time.Duration, words func() []any) (any, error) {
+	options := l.proxy.options
+	options.DialTimeout = min(cmp.Or(options.DialTimeout, timeout), timeout)
+	own := l.proxy.borrow(options)
+	reply, err := l.proxy.sendOn(ctx, own, limit, words())
+	if err == nil || ctx.Err() != nil || own.hasHandshake.Load() && !errors.As(err, &unsentError{}) {
+		return reply, err
+	}
+
+	// The shared connection may still work, as while the name server is down.
+	l.mutex.Lock()
+	l.pausedUntil = time.Now().Add(bypassPause)
+	l.mutex.Unlock()
+	return l.send(ctx, c, limit, words)
+}
+
+// isPaused needs the mutex.
+func (l *line) isPaused() bool { return time.Now().Before(l.pausedUntil) }
 
 // hasRival needs the mutex.
 func (l *line) hasRival(c claim) bool {
@@ -261,7 +300,8 @@ func (l *line) drain() {
 	defer l.mutex.Unlock()
 	for {
 		l.queue = slices.DeleteFunc(l.queue, func(request *call) bool { return request.ctx.Err() != nil })
-		if len(l.queue) == 0 {
+		// A further connection would fail as the bypass did, so the queue is left to the other sender.
+		if len(l.queue) == 0 || l.senders > 1 && len(l.idle) == 0 && l.isPaused() {
 			l.senders--
 			return
 		}
@@ -269,7 +309,7 @@ func (l *line) drain() {
 		batch := l.queue[:count:count]
 		l.queue = l.queue[count:]
 		if len(l.idle) == 0 {
-			l.idle = append(l.idle, l.proxy.connection())
+			l.idle = append(l.idle, l.proxy.connection(l.proxy.options))
 		}
 		own := l.idle[len(l.idle)-1]
 		l.idle = l.idle[:len(l.idle)-1]

@@ -3,7 +3,8 @@
 const { Redis } = require('ioredis');
 
 /** @typedef {(string | number)[]} Words */
-/** @typedef {{ limit: number, words: () => Words, resolve: (reply: any) => void, reject: (error: unknown) => void }} Call */
+/** @typedef {{ limit: number, connectLimit: number, words: () => Words, resolve: (reply: any) => void,
+ *   reject: (error: unknown) => void }} Call */
 
 /** The proxy could not be reached, so the request has had no effect. */
 class Unsent {
@@ -55,12 +56,13 @@ class Line {
   /**
    * @param {number} limit Milliseconds that the reply may take after the one before.
    * @param {() => Words} words Is called when the command is sent.
+   * @param {number} connectLimit Milliseconds that connecting may take.
    * @returns {Promise<any>}
    */
-  send(limit, words) {
+  send(limit, words, connectLimit = limit) {
     return new Promise((resolve, reject) => {
       this.#redis ??= this.#connect();
-      this.#queued.push({ limit, words, resolve, reject });
+      this.#queued.push({ limit, connectLimit, words, resolve, reject });
       if (!this.#overdue) this.#setDeadline();
       if (this.#redis.status === 'ready') this.#write(this.#redis);
     });
@@ -92,13 +94,14 @@ class Line {
       const [name, ...words] = call.words();
       const settle = () => void (this.#inFlight.delete(call) && this.#setDeadline());
       this.#inFlight.add(call);
+      if (call.connectLimit < call.limit) this.#setDeadline();
       redis.call(String(name), words).finally(settle).then(call.resolve, call.reject);
     }
   }
 
   #setDeadline() {
     clearTimeout(this.#overdue);
-    const limit = (this.#inFlight.values().next().value ?? this.#queued[0])?.limit;
+    const limit = this.#inFlight.values().next().value?.limit ?? this.#queued[0]?.connectLimit;
     const expire = () => {
       // Replies that have arrived while the event loop was blocked are read first.
       setImmediate(() => timer === this.#overdue && this.close(new Error(`no reply from the proxy within ${limit} ms`)));

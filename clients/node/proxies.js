@@ -15,6 +15,8 @@ const IDLE_CONNECTIONS = 4;
 /** Further idle connections are kept for this long, so that a busy key does not reconnect for each request. */
 const TRIM_DELAY = 1_000;
 const MAX_BYPASSES = 100;
+/** For how long a lane is not bypassed after a bypass has failed to connect. */
+const BYPASS_PAUSE = 5_000;
 const LONGEST_TIMER = 2 ** 31 - 1;
 
 const now = () => performance.now();
@@ -41,6 +43,12 @@ function warnOnce(kind, message) {
 function isTransient(error) {
   return error?.name !== 'ReplyError' || /NOQUORUM|UPSTREAMDOWN|shutting down|max number/.test(error.message);
 }
+
+/**
+ * Whether a request has failed for lack of a connection. A proxy at its limit replies without running the command.
+ * @param {any} error
+ */
+const isUnconnected = (error) => error instanceof Unsent || /^ERR max number of clients/.test(error?.message);
 
 /** @param {unknown} error */
 const causeOf = (error) => (error instanceof Unsent ? error.error : error);
@@ -92,6 +100,7 @@ class Lane {
   #holders = new Map();
   /** @type {Set<Line>} */
   #bypasses = new Set();
+  #pausedUntil = -Infinity;
   #line;
   #proxy;
 
@@ -112,13 +121,15 @@ class Lane {
   /** @param {Error} error */
   close(error) {
     for (const line of [this.#line, ...this.#bypasses]) line.close(error);
+    // A bypass that ends here must not reopen the shared connection.
+    this.#bypasses.clear();
   }
 
   /** @type {(claim: Claim, limit: number, words: () => Words) => Promise<any>} */
   async #send({ keys, holder }, limit, words) {
     const names = keys.map(String);
     const hasRival = names.some((name) => (this.#holders.get(name) ?? holder) !== holder);
-    if (hasRival && this.#bypasses.size < MAX_BYPASSES) return this.#bypass(limit, words);
+    if (hasRival && this.#bypasses.size < MAX_BYPASSES && now() >= this.#pausedUntil) return this.#bypass(limit, words);
 
     for (const name of names) this.#holders.set(name, holder);
     try {
@@ -133,15 +144,19 @@ class Lane {
     const line = this.#proxy.borrow();
     this.#bypasses.add(line);
     try {
-      const reply = await line.send(limit, words);
+      const reply = await line.send(limit, words, Math.min(limit, TIMEOUT));
       this.#proxy.giveBack(line);
       return reply;
     } catch (error) {
       line.close();
-      throw error;
+      if (!isUnconnected(error) || !this.#bypasses.has(line)) throw error;
     } finally {
       this.#bypasses.delete(line);
     }
+
+    // The shared connection may still work, as while the name server is down.
+    this.#pausedUntil = now() + BYPASS_PAUSE;
+    return this.#line.send(limit, words);
   }
 }
 

@@ -259,6 +259,13 @@ test('the next call gets past two silent proxies', async (context) => {
   await take();
 });
 
+test('readers share a connection if no other can be opened', async (context) => {
+  const { client } = await faulty(context, 'refuse', 'UNLOCK');
+  const read = () => client.lock('js:refused', () => {}, { wait: 0, shared: true });
+  await read();
+  await Promise.all(Array.from({ length: 8 }, read));
+});
+
 test('neither a blocked event loop nor an extreme wait passes for a silent proxy', async (context) => {
   const client = new Client([process.env.PROXIES]);
   context.after(() => client.close());

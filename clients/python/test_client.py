@@ -282,6 +282,14 @@ class Locks(unittest.IsolatedAsyncioTestCase):
         self.assertRaises(redis.TimeoutError, lock.acquire)
         lock.acquire().release()
 
+    async def test_readers_share_a_connection_if_no_other_can_be_opened(self) -> None:
+        url, _ = self.faulty("refuse", "UNLOCK")
+        lock = self.client(url).lock("py:refused", wait=0, shared=True)
+        lock.acquire().release()
+        with self.assertNoLogs("redlock_proxy"):
+            for term in await asyncio.gather(*(lock.acquire_async() for _ in range(8))):
+                term.release()
+
     def take_over(self, key: str, term: Term) -> None:
         operator: Any = self.enterContext(redis.Redis.from_url(os.environ["PROXIES"], protocol=2))
         self.assertTrue(operator.execute_command("RLOCK", key, 60_000, "OWNER", term.owner, "WAIT", 2_000))

@@ -2,6 +2,7 @@
 
 `faulty.py hold WORD` holds all replies back from the first request that contains WORD, until a line of input.
 `faulty.py drop WORD` closes the connection in place of that request's reply.
+`faulty.py refuse WORD` refuses new connections from that request on, and delays replies so that requests overlap.
 """
 
 import asyncio
@@ -35,6 +36,8 @@ async def relay(requests: asyncio.StreamReader, client: asyncio.StreamWriter) ->
             while (reply := await replies.read(65536)) and not drops_reply:
                 if FAULT == "hold" and triggered.is_set():
                     await resumed.wait()
+                if FAULT == "refuse" and triggered.is_set():
+                    await asyncio.sleep(0.1)
                 client.write(reply)
 
     await asyncio.gather(pass_requests(), pass_replies(), return_exceptions=True)
@@ -44,6 +47,9 @@ async def main() -> None:
     server = await asyncio.start_server(relay, "127.0.0.1", 0)
     login = f":{PROXY.password}@" if PROXY.password else ""
     print(f"redis://{login}127.0.0.1:{server.sockets[0].getsockname()[1]}", flush=True)
+    if FAULT == "refuse":
+        refusing = asyncio.create_task(triggered.wait())
+        refusing.add_done_callback(lambda _: server.close())
     while await asyncio.to_thread(sys.stdin.readline):
         resumed.set()
     # An orderly exit would report each open connection as cancelled.

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -37,14 +38,14 @@ class Line:
         self._in_flight: deque[tuple[float, asyncio.Future[Any]]] = deque()
         self._has_queued = asyncio.Event()
 
-    def send(self, limit: float, words: Callable[[], Words]) -> asyncio.Future[Any]:
+    def send(self, limit: float, words: Callable[[], Words], connect_limit: float = math.inf) -> asyncio.Future[Any]:
         """Returns the reply, which may take `limit` seconds after the one before. `words` is called when it is sent."""
         reply = asyncio.get_running_loop().create_future()
         self._queued.append((words, limit, reply))
         self._has_queued.set()
         if self._serving is None:
             # The connection outlives this request, whose context may refer to the client.
-            self._serving = asyncio.create_task(self._serve(limit), context=contextvars.Context())
+            self._serving = asyncio.create_task(self._serve(min(limit, connect_limit)), context=contextvars.Context())
         return reply
 
     def close(self) -> None:

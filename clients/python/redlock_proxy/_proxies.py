@@ -29,6 +29,8 @@ IDLE_CONNECTIONS = 4
 TRIM_DELAY = 1.0
 """Seconds for which further idle connections are kept, so that a busy key does not reconnect for each request."""
 MAX_BYPASSES = 100
+BYPASS_PAUSE = 5.0
+"""Seconds for which a lane is not bypassed after a bypass has failed to connect."""
 
 log = logging.getLogger("redlock_proxy")
 
@@ -50,6 +52,12 @@ class Claim(NamedTuple):
 NO_CLAIM = Claim((), "")
 
 
+class Bypass(NamedTuple):
+    """Takes the place of a lane's line for one command."""
+
+    send: Callable[[float, Callable[[], Words]], Awaitable[Any]]
+
+
 class Lane:
     """A shared connection.
 
@@ -62,16 +70,16 @@ class Lane:
         self._line = Line(proxy.connect)
         self._holders: dict[str, str] = {}
         self._bypasses = 0
+        self._paused_until = now()
 
     @contextlib.contextmanager
-    def line_for(self, claim: Claim) -> Iterator[Line]:
+    def line_for(self, claim: Claim) -> Iterator[Line | Bypass]:
         keys = [str(key) for key in claim.keys]
         has_rival = any(self._holders.get(key, claim.holder) != claim.holder for key in keys)
-        if has_rival and self._bypasses < MAX_BYPASSES:
+        if has_rival and self._bypasses < MAX_BYPASSES and now() >= self._paused_until:
             self._bypasses += 1
             try:
-                with self._proxy.own_line(self._proxy.connect) as line:
-                    yield line
+                yield Bypass(self._bypass)
             finally:
                 self._bypasses -= 1
             return
@@ -83,6 +91,18 @@ class Lane:
             for key in keys:
                 if self._holders.get(key) == claim.holder:
                     del self._holders[key]
+
+    async def _bypass(self, limit: float, words: Callable[[], Words]) -> Any:
+        try:
+            with self._proxy.own_line(self._proxy.connect) as line:
+                return await line.send(limit, words, connect_limit=TIMEOUT)
+        except Unsent as unsent:
+            if isinstance(unsent.error, redis.DataError):
+                raise
+
+        # The shared connection may still work, as while the name server is down.
+        self._paused_until = now() + BYPASS_PAUSE
+        return await self._line.send(limit, words)
 
 
 class Proxy:
@@ -159,7 +179,7 @@ class Proxies:
     def __getitem__(self, index: int) -> Proxy:
         return self._all[index % self.count]
 
-    async def send(self, index: int, line: Line, limit: float, words: Callable[[], Words]) -> Any:
+    async def send(self, index: int, line: Line | Bypass, limit: float, words: Callable[[], Words]) -> Any:
         """Sends a command on a line to the proxy `index`. Raises Unsent or a RedisError."""
         try:
             reply = await line.send(limit, words)

@@ -17,6 +17,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import redlock.proxy.LockLostException;
 import redlock.proxy.LockRequest;
@@ -169,6 +170,21 @@ final class ClientTest {
         var client = RedlockClient.create(relay.url(), Rig.PROXY)) {
       client.acquire(Rig.lasting("past").waitAtMost(Duration.ZERO)).close();
       Rig.assertFree(locks, "past");
+    }
+  }
+
+  @Test
+  void readersShareOneConnectionIfNoOtherCanBeOpened() throws Exception {
+    try (var relay = Rig.Faulty.start("refuse", "UNLOCK");
+        var client = RedlockClient.create(relay.url())) {
+      var request = Rig.lasting("refused").shared();
+      client.acquire(request).close();
+
+      var once = request.waitAtMost(Duration.ZERO);
+      var readers = Stream.generate(() -> Rig.spawn(() -> client.acquire(once))).limit(8).toList();
+      for (var reader : readers) {
+        reader.get().close();
+      }
     }
   }
 

@@ -1,5 +1,7 @@
 package redlock.proxy;
 
+import static java.util.concurrent.TimeUnit.SECONDS;
+
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -13,6 +15,7 @@ import java.util.concurrent.CompletableFuture;
  */
 final class Claims {
   private static final int MAX_BYPASSES = 100;
+  private static final long BYPASS_PAUSE_NANOS = SECONDS.toNanos(5);
 
   /** The keys of one command, and its owner or token. */
   static final class Claim {
@@ -40,17 +43,23 @@ final class Claims {
   // Guarded by this.
   private final Map<String, Claim> latest = new HashMap<>();
   private int bypasses;
+  private long pausedUntil;
 
   /** Returns whether the command bypasses the lane. */
   synchronized boolean begin(Claim claim) {
     boolean hasRival = claim.keys.stream().map(latest::get).anyMatch(claim::hasRival);
-    claim.isBypass = hasRival && bypasses < MAX_BYPASSES;
+    claim.isBypass = hasRival && bypasses < MAX_BYPASSES && Time.now() >= pausedUntil;
     if (claim.isBypass) {
       bypasses++;
     } else {
       claim.keys.forEach(key -> latest.put(key, claim));
     }
     return claim.isBypass;
+  }
+
+  /** Keeps commands in the lane for a while, after a bypass has failed to connect. */
+  synchronized void pauseBypasses() {
+    pausedUntil = Time.now() + BYPASS_PAUSE_NANOS;
   }
 
   void endWith(Claim claim, CompletableFuture<Reply> reply) {

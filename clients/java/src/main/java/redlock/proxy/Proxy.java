@@ -55,7 +55,7 @@ final class Proxy {
     boolean isBypass = claims.get(lane).begin(claim);
     CompletableFuture<Reply> reply =
         isBypass
-            ? sendAlone(command, timeoutNanos)
+            ? bypass(lane, command, timeoutNanos)
             : lane(lane, timeoutNanos).send(command, timeoutNanos);
     claims.get(lane).endWith(claim, reply);
     return reply;
@@ -82,7 +82,48 @@ final class Proxy {
 
   /** Sends a request on its own connection. Cancelling the result leaves the lock's queue. */
   CompletableFuture<Reply> sendAlone(Supplier<Command> command, long timeoutNanos) {
-    Connection connection = borrow(timeoutNanos);
+    return sendOn(borrow(timeoutNanos), command, timeoutNanos);
+  }
+
+  private CompletableFuture<Reply> bypass(Lane lane, Supplier<Command> command, long timeoutNanos) {
+    var result = new CompletableFuture<Reply>();
+    Connection own = borrow(Math.min(timeoutNanos, Proxies.TIMEOUT_NANOS));
+    CompletableFuture<Reply> alone = sendOn(own, command, timeoutNanos);
+    result.whenComplete((ignored, error) -> alone.cancel(false));
+    alone.whenComplete(
+        (ignored, error) -> {
+          if (error instanceof RequestException failure && failure.isUnconnected()) {
+            // The shared connection may still work, as while the name server is down.
+            claims.get(lane).pauseBypasses();
+            forward(lane(lane, timeoutNanos).send(command, timeoutNanos), result);
+            return;
+          }
+
+          // Without a handshake, a proxy at its limit may seem only to close the connection. The
+          // command is then in doubt, but its retry must use the lane.
+          if (error instanceof RequestException failure && failure.isDisconnect()) {
+            claims.get(lane).pauseBypasses();
+          }
+          forward(alone, result);
+        });
+    return result;
+  }
+
+  /** Unlike a derived future, the result can cancel the request, and has its error unwrapped. */
+  private static void forward(CompletableFuture<Reply> request, CompletableFuture<Reply> result) {
+    result.whenComplete((ignored, error) -> request.cancel(false));
+    request.whenComplete(
+        (reply, error) -> {
+          if (error == null) {
+            result.complete(reply);
+          } else {
+            result.completeExceptionally(error);
+          }
+        });
+  }
+
+  private CompletableFuture<Reply> sendOn(
+      Connection connection, Supplier<Command> command, long timeoutNanos) {
     CompletableFuture<Reply> reply = connection.send(command, timeoutNanos);
     reply.whenComplete(
         (ignored, error) -> {

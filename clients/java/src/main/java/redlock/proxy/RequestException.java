@@ -5,6 +5,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import io.lettuce.core.RedisCommandExecutionException;
 import java.security.cert.CertificateException;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.TimeoutException;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -60,6 +61,15 @@ final class RequestException extends Exception {
 
   boolean isTransient() {
     return kind != Kind.REPLY || TRANSIENT.matcher(getMessage()).lookingAt();
+  }
+
+  /** Whether it had no connection. A proxy at its limit replies without running the command. */
+  boolean isUnconnected() {
+    return kind == Kind.UNSENT || getMessage().startsWith("ERR max number of clients");
+  }
+
+  boolean isDisconnect() {
+    return kind == Kind.IN_DOUBT && !(getCause() instanceof TimeoutException);
   }
 
   boolean isNoQuorum() {
