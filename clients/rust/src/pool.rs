@@ -28,6 +28,8 @@ const IDLE_CONNECTIONS: usize = 4;
 /// Further idle connections are kept for this long, so that a busy key does not reconnect for each request.
 const TRIM_DELAY: Duration = Duration::from_secs(1);
 const MAX_BYPASSES: usize = 100;
+/// For how long a lane is not bypassed after a bypass has failed to connect.
+const BYPASS_PAUSE: Duration = Duration::from_secs(5);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool {
@@ -157,20 +159,34 @@ impl Proxy {
     ) -> Result<Value, RequestError> {
         let claim = Claim::new(&lane.claims, command);
         if claim.is_bypass {
-            Box::pin(self.send_alone(encode, timeout)).await
-        } else {
-            lane.send(&self.endpoint, encode, timeout).await
+            match Box::pin(self.own_connection(timeout.min(TIMEOUT))).await {
+                Ok(connection) => return Box::pin(self.send_on(connection, encode, timeout)).await,
+                // The lane's connection may still work, as while the name server is down.
+                Err(_) => lock(&lane.claims).paused_until = Some(Moment::now().after(BYPASS_PAUSE)),
+            }
         }
+        lane.send(&self.endpoint, encode, timeout).await
     }
 
     /// Sends a request on a connection of its own. Cancelling it closes that, and so leaves the queue.
     async fn send_alone(&self, encode: impl FnOnce() -> Cmd, timeout: Duration) -> Result<Value, RequestError> {
-        let idle = std::iter::from_fn(|| lock(&self.idle).pop()).find(Connection::is_usable);
-        let connection = match idle {
-            Some(connection) => connection,
-            None => self.endpoint.connect(timeout).await?,
-        };
+        self.send_on(self.own_connection(timeout).await?, encode, timeout).await
+    }
 
+    async fn own_connection(&self, timeout: Duration) -> Result<Connection, RequestError> {
+        let idle = std::iter::from_fn(|| lock(&self.idle).pop()).find(Connection::is_usable);
+        match idle {
+            Some(connection) => Ok(connection),
+            None => self.endpoint.connect(timeout).await,
+        }
+    }
+
+    async fn send_on(
+        &self,
+        connection: Connection,
+        encode: impl FnOnce() -> Cmd,
+        timeout: Duration,
+    ) -> Result<Value, RequestError> {
         // After an error, the proxy may be about to close the connection.
         let reply = connection.send(encode, timeout).await?;
         self.give_back(connection);
@@ -244,6 +260,7 @@ struct Claims {
     /// For each key in flight in the lane, the owner or token of its latest command.
     holders: HashMap<String, String>,
     bypasses: usize,
+    paused_until: Option<Moment>,
 }
 
 /// Counts a command as in flight, until it is dropped.
@@ -264,7 +281,7 @@ impl<'a> Claim<'a> {
 
         let mut all = lock(claims);
         let has_rival = keys.iter().any(|key| all.holders.get(key).is_some_and(|other| other != holder));
-        let is_bypass = has_rival && all.bypasses < MAX_BYPASSES;
+        let is_bypass = has_rival && all.bypasses < MAX_BYPASSES && all.paused_until.is_none_or(Moment::has_passed);
         if is_bypass {
             all.bypasses += 1;
         } else {
