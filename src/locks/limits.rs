@@ -58,6 +58,10 @@ pub const REPAIR_RELEASES: usize = 262_144;
 pub const REPAIR_DELAY: Duration = Duration::from_millis(100);
 /// For how long after a grant a repair waits for another holder's record to go away.
 pub const REPAIR_RETRY_TIME: Duration = Duration::from_secs(1);
+/// By how much a tombstone outlasts its grant's records, which a slow write may yet prolong.
+pub const TOMBSTONE_MARGIN: Duration = Duration::from_millis(ADOPTED_MARGIN_MAX_MS).saturating_add(ROUND_MAX_DURATION);
+/// The interval at which the tombstones of complete releases are deleted, in microseconds.
+pub const TOMBSTONE_COLLECTION_MICROS: u64 = 50_000;
 /// Maximum number of Paxos proposals with which a repair tries to confirm an adopted lock.
 pub const REPAIR_PROPOSALS: usize = 10;
 /// For how long an owner retries the take-over of a lock on a minority. By then, rivals have found its record lasting.
@@ -72,6 +76,8 @@ pub const HANDSHAKE_ROUND_TRIPS: u32 = 16;
 pub const OWNER_TURN_BACKOFF: Duration = Duration::from_millis(2);
 /// For how long a request that loses races goes on to permits that were held when it read them before.
 pub const PERMIT_RETRY_TIME: Duration = Duration::from_millis(500);
+/// It goes on for three times as long until it has lost this many. Distant rivals for spare permits need that time.
+pub const PERMIT_RETRY_RACES: usize = 4;
 /// Pause after each chunk of a scan through all permits of a semaphore. Another client's lock operation then waits for
 /// one chunk at most, and even continuous scans leave the primaries and the proxy free most of the time.
 pub const PERMIT_SCAN_PAUSE: Duration = Duration::from_millis(2);

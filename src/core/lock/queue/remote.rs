@@ -11,7 +11,7 @@ use super::roster::Roster;
 use super::vacancy::HeldBy;
 use super::{Rank, WaiterId};
 use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, QUEUE_RETRY_FIRST, QUEUE_RETRY_MAX};
-use crate::lock::Moment;
+use crate::lock::{Moment, NodeId, NodeSet};
 
 /// It exists while some proxy has announced waiters for the lock.
 #[derive(Debug)]
@@ -21,6 +21,8 @@ pub(super) struct Remote {
     ahead: usize,
     handover: Handover,
     streak: Streak,
+    /// The sender of the last notice of a release, and the members through which it has arrived.
+    release_copies: (u64, NodeSet),
     /// When older proxies were last told that the lock has waiters.
     told_older_at: Option<Moment>,
     kept_out: Option<KeptOut>,
@@ -51,6 +53,7 @@ impl Remote {
             ahead: 0,
             handover: Handover::None,
             streak: Streak::new(context.now),
+            release_copies: (0, NodeSet::EMPTY),
             told_older_at: None,
             kept_out: None,
         }
@@ -95,8 +98,15 @@ impl Remote {
         }
     }
 
-    pub(super) fn handle_release_notice(&mut self, sender: u64, now: Moment) {
-        self.roster.handle_release(now);
+    pub(super) fn handle_release_notice(&mut self, sender: u64, node: NodeId, now: Moment) {
+        // A distant member's copy may follow the next grant's notice. Another grant would then seem overdue.
+        let (last_sender, nodes) = self.release_copies;
+        if sender != last_sender || nodes.is_empty() || nodes.contains(node) {
+            self.release_copies = (sender, NodeSet::EMPTY);
+            self.roster.handle_release(now);
+        }
+        self.release_copies.1.insert(node);
+
         if !self.roster.has_peer(sender) {
             self.streak = Streak::new(now);
         }

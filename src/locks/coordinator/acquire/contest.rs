@@ -122,7 +122,11 @@ impl Coordinator {
         client: &ClientPresence,
     ) -> Option<Decided> {
         let step = if !self.rules.limits_attempts() {
-            self.entrant(contest, request, rounds[0].window.started).try_lead();
+            let is_read = |node| matches!(rounds[0].vote(node), Some(AcquireVote::Held(Holder::Shared)));
+            let entrant = self.entrant(contest, request, rounds[0].window.started);
+            if !has_readers(rounds[0].quorum, is_read) {
+                entrant.try_lead();
+            }
             self.judge(contest, request, rounds).await
         } else if u32::from(contest.splits) + 1 < self.rules.attempts {
             let mut backoff = Backoff::new(self.rules.retry_delay).skip(contest.splits);
@@ -333,7 +337,8 @@ impl Coordinator {
         }
         if let Some(entrant) = &mut contest.entrant {
             // Readers need not take turns.
-            if !request.kind.is_shared() {
+            let is_read = |node| matches!(tallies[0].vote(node), InspectVote::Held(Holder::Shared, _));
+            if !request.kind.is_shared() && !has_readers(reads[0].quorum, is_read) {
                 entrant.try_lead();
             }
             contest.race.follows = entrant.follows();
@@ -427,4 +432,9 @@ impl Coordinator {
 
 fn agree(seen: &InspectTally, _: Quorum) -> bool {
     seen.is_agreement_settled()
+}
+
+/// A writer that readers on a quorum refuse is in no race, and new readers must not follow it.
+fn has_readers(quorum: Quorum, is_read: impl Fn(NodeId) -> bool) -> bool {
+    quorum.nodes().filter(|node| is_read(*node)).count() >= quorum.needed()
 }

@@ -29,7 +29,9 @@ use crate::backoff::Backoff;
 use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum, Resources};
-use crate::limits::{NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_RETRY_TIME, PERMIT_SCAN_PAUSE};
+use crate::limits::{
+    NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_RETRY_RACES, PERMIT_RETRY_TIME, PERMIT_SCAN_PAUSE,
+};
 use crate::lock::{
     AcquireVote, DeleteReason, Holder, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen,
     PermitsVote, Quorum, Resource, Token, Ttl,
@@ -144,7 +146,8 @@ impl Coordinator {
             tried.push(number);
             held.insert(number);
             held.extend(seen.held(self.quorum()).into_iter().map(|(number, _)| number));
-            if self.clock.now().since(began) > PERMIT_RETRY_TIME {
+            let patience = if tried.len() < PERMIT_RETRY_RACES { 3 * PERMIT_RETRY_TIME } else { PERMIT_RETRY_TIME };
+            if self.clock.now().since(began) > patience {
                 tried = held.iter().copied().collect();
             }
         }
