@@ -48,7 +48,7 @@ pub use self::kind::LockKind;
 pub use self::lease::{Confirmed, Lease, LeaseRules, LeaseStep};
 pub use self::name::{FENCE_PREFIX, NameError, Owner, Packed, RESERVED_PREFIX, Resource, Token, fingerprint};
 pub use self::permit::{PERMIT_PREFIX, PermitChoice, Permits, PermitsSeen, PermitsVote, record_of};
-pub use self::precedence::{Intent, Permission, Precedence};
+pub use self::precedence::{Intent, Permission, Precedence, Target};
 pub use self::race::{Found, Race, RaceStep, Rival, Survey};
 pub use self::reading::Reading;
 pub use self::release::{ReleaseTally, ReleaseVerdict, ReleaseVote};

@@ -24,6 +24,7 @@ mod request;
 mod retry;
 mod stalls;
 mod stragglers;
+mod tombstones;
 mod waiting;
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -136,7 +136,7 @@ pub(crate) enum Canary {
     IncarnationsHidden,
     /// The records of a session lock are deleted once it cannot be renewed.
     LostSessionLockDeleted,
-    /// A release answers 1 after one round, however long that took.
+    /// A release answers 1 after one round without tombstones, however long that took.
     SlowReleaseBarsNothing,
     /// A take-over leaves the repairs of the previous token in flight.
     TakeOverRevokesNothing,

@@ -18,9 +18,9 @@ use tokio::time::timeout;
 pub(crate) use self::code::Code;
 pub(crate) use self::crowd::{Arrivals, Crowd};
 pub(crate) use self::programs::Programs;
-use self::request::{Attempt, Held};
+use self::request::{Attempt, Held, serve};
 use crate::hosts::FIRST_PROXY;
-use crate::oracles::{Key, Reply};
+use crate::oracles::{Call, Key, Reply};
 use crate::schedule::Ms;
 use crate::world::{Proxy, World, now, sleep, with};
 
@@ -69,6 +69,12 @@ pub(crate) struct Client {
     pub(crate) beat: Ms,
     /// Whether all its adopted locks have one value, such as its host's name.
     pub(crate) reuses_value: bool,
+    /// Whether it takes its adopted lock a second time while it holds it.
+    pub(crate) reenters: bool,
+    /// Whether it is a bystander, which reads an adopted lock instead of taking it.
+    pub(crate) only_reads: bool,
+    /// Whether its connection stays open when it gives up on a holder's command, as a multiplexed one does.
+    pub(crate) stays_connected: bool,
     pub(crate) code: Code,
     pub(crate) is_in_crowd: bool,
 }
@@ -106,6 +112,8 @@ pub(crate) enum Ending {
     Undelivered,
     /// It never reads the grant, and the proxy then reads `QUIT`.
     Unread,
+    /// It renews for the longest ttl through the next proxy, just in time for one member.
+    LateRenewal,
 }
 
 struct Actor {
@@ -179,7 +187,9 @@ impl Actor {
                 // As in the packages, each acquisition has an owner of its own.
                 self.client.owner = self.client.owner.map(|owner| owner + 1_000);
             }
-            if let Some(held) = self.take().await {
+            if self.client.only_reads {
+                self.read().await;
+            } else if let Some(held) = self.take().await {
                 if self.client.nested > 0 {
                     self.use_inner_lock().await;
                 }
@@ -191,6 +201,10 @@ impl Actor {
             for (proxy, session) in self.sessions.drain(..) {
                 proxy.coordinator.abandon_all(&session);
             }
+            if self.client.reenters && !self.has_left_nothing() {
+                // A new value, since the next take would re-enter a lock that this client has abandoned.
+                self.client.seed += 1_000;
+            }
             self.client.lock += self.client.stride;
             if left > 0 && !is_over() {
                 sleep(self.random.between(self.client.pause.0, self.client.pause.1)).await;
@@ -200,6 +214,28 @@ impl Actor {
                 return;
             }
         }
+    }
+
+    /// Whether its last request was refused, or its lock released.
+    fn has_left_nothing(&self) -> bool {
+        with(|world| {
+            let last = world.ledger.requests.iter().rfind(|it| it.client.seed == self.client.seed);
+            last.is_none_or(|request| match request.reply {
+                Reply::Granted(grant) => world.ledger.grants[grant].released.is_some(),
+                ref reply => *reply == Reply::Null,
+            })
+        })
+    }
+
+    async fn read(&mut self) {
+        let Some(proxy) = self.proxy() else { return };
+        let call = Call { name: "a read", lock: self.client.lock, process: proxy.process, asked: now(), wait: 0 };
+        let command: &[u8] = if self.client.code.counts() { b"EXISTS" } else { b"GET" };
+        let key = Key::of(self.client.lock).resource();
+
+        let read = |proxy, client| async move { serve(&proxy, &client, &[command, key.as_bytes()]).await.err() };
+        let Some(error) = proxy.call(false, read).await else { return };
+        with(|world| world.check_reply(call, error.map(|error| format!("{error:?}")).as_ref()));
     }
 
     async fn use_inner_lock(&mut self) {

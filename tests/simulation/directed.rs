@@ -13,6 +13,7 @@ mod overload;
 mod programs;
 mod recovery;
 mod refills;
+mod releases;
 mod restarts;
 mod routine;
 mod waiting;
@@ -51,6 +52,9 @@ pub(crate) const ONCE: Client = Client {
     spread: 0,
     beat: 0,
     reuses_value: false,
+    reenters: false,
+    only_reads: false,
+    stays_connected: false,
     code: Code::Set,
     is_in_crowd: false,
 };

@@ -3,6 +3,7 @@
 //! Each world draws only a few of the settings, kinds of lock and troubles, independently of each other (swarm testing:
 //! Groce et al., ISSTA 2012). With all of them at once, no lock would live long enough for a deep fault.
 
+mod applications;
 mod bank;
 mod crowd;
 mod deployment;
@@ -18,6 +19,7 @@ use crate::schedule::{EVER, Event, Ms, Old, Schedule, Setup};
 
 pub(crate) fn generate(seed: u64) -> Schedule {
     let mut schedule = generate_small(seed);
+    applications::add(&mut schedule);
     if is_routine(seed) {
         crowd::enlarge(&mut schedule);
     }

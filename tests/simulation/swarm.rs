@@ -33,6 +33,7 @@ const ENOUGH: &[(&str, u64)] = &[
     ("reclaim", 500),
     ("repair", 200),
     ("rescue", 10),
+    ("re-entries", 500),
     ("routine failures", 300),
     ("routine replies", 50_000),
 ];
@@ -104,6 +105,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (70_989, "a rival completes a release whose votes a raise of max_ttl_ms has voided"),
         (71_202, "a release overtakes the repair that a rival's confirmation has started"),
         (71_802, "a cut-off proxy lists a waiter whose owner has been served since"),
+        (72_988, "without a quarantine, a flushed member's answer passes for proof of a release"),
         (73_638, "a dead proxy has left an owner's turn behind"),
         (76_470, "a repair writes the previous token during a take-over"),
         (79_344, "a granter of a take-over fails, and the third member has no record"),
@@ -144,6 +146,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (485_715, "a demoted granter denies an adopted lock before it has refused a write"),
         (9_900_337, "a proxy subscribes again while its probes have measured the outage"),
         (9_900_565, "a waiter's attempt awaits a silent member, although another has reconnected"),
+        (9_901_333, "a proxy is still with the replaced servers just after its names have been corrected"),
     ] {
         let violations = run(&generate_small(seed)).verdict.violations;
         assert!(violations.is_empty(), "{interleaving}: {violations:?}");

@@ -111,8 +111,16 @@ async fn servers_revise_records_as_specified() {
 
             let (resource, token) = (resource.clone(), record.token());
             let release = |ticket| {
-                Release { resource, token, until: Moment::END, notice: None, successor: None, ticket: Some(ticket) }
-                    .into()
+                Release {
+                    resource,
+                    token,
+                    until: Moment::END,
+                    notice: None,
+                    successor: None,
+                    tombstone: None,
+                    ticket: Some(ticket),
+                }
+                .into()
             };
             let deletes = record == stored || record.is_released() && record.grant() == stored.grant();
             assert_eq!(vote(&primaries, release).await == ReleaseVote::Deleted, deletes, "{case}, then a release");

@@ -175,6 +175,20 @@ impl AdoptedRecord {
         self.with_ballots(RELEASED, ballot, ballot)
     }
 
+    /// Returns this record marked as released, for a release that no quorum has promised. It accepts no new ballot, or it
+    /// would outrank a proposal that a quorum has.
+    #[must_use]
+    pub fn released_on_minority(&self) -> Self {
+        self.with_ballots(RELEASED, self.accepted, self.next_ballot().unwrap_or(self.promised))
+    }
+
+    /// Returns the token of a delete for a release of this version, which spares later versions and blockers. Once that
+    /// release is complete, the token of the [`blocker`](Self::blocker) deletes those too.
+    pub fn release_token(&self) -> Token {
+        let first_spared = if self.is_released() { self.accepted } else { self.version + 1 };
+        self.with_ballots(RELEASED, 0, first_spared).token()
+    }
+
     /// Returns the record that a refill writes if it cannot tell whether this acquisition is held. It makes `SET NX`
     /// fail on that primary, but accepts no ballot and counts neither for the lock nor against it, so the primary
     /// abstains on this key until the record expires or the lock is released.

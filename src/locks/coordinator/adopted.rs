@@ -9,6 +9,7 @@
 //! | `take` | creates a grant, with one round of `SET … NX` as RLOCK does |
 //! | `unconfirmed` | answers the rivals and readers of a new grant with few ballots |
 //! | `proposal` | confirms, rewrites or releases a grant, with the two phases of Paxos |
+//! | `ending` | deletes the records of a released grant, and leaves tombstones |
 //! | `last_write` | skips the read if this proxy wrote the record, which it keeps in a `recent` cache |
 //! | `patience` | waits for slow and absent primaries |
 //! | `outage` | ends a wait that blocks other commands |
@@ -25,6 +26,7 @@
 
 mod age;
 mod doubt;
+mod ending;
 mod expiry;
 mod key_queue;
 mod last_write;
@@ -43,6 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use tokio::time::{sleep, timeout};
 
 use self::age::AgeQueries;
@@ -68,11 +71,10 @@ use super::retry::MembershipBackoff;
 use super::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::adopt::{Consulted, CountChange, Evaluated, HeldKey, KeyChange, LockCode, Registration, shown};
 use crate::backoff::Backoff;
-use crate::coordinator::deletes::WakeWaiters;
 use crate::limits::{ADOPTED_BACKOFF, ADOPTED_STALL_TIME, COUNT_CHANGE_TIME};
 use crate::lock::{
-    AdoptedRecord, Deadlines, DeleteReason, GrantState, KeyState, Moment, NodeSet, Outlook, Owner, Reading,
-    ReleaseVerdict, Resource, Revision, SafetyBounds, Token, Ttl,
+    AdoptedRecord, Deadlines, GrantState, KeyState, Moment, NodeSet, Outlook, Owner, Reading, ReleaseVerdict, Resource,
+    Revision, SafetyBounds, Token, Ttl,
 };
 use crate::primary::{NoVoteReason, SingleRound, Voters};
 use crate::protocol::CommandError;
@@ -145,8 +147,14 @@ impl Coordinator {
         let (patience, last_write) = self.begin_command(code, client).await;
         let mut execution = Execution::new(self, code, max_ttl, client, patience);
         execution.held_back = last_write.as_ref().map(|last| last.record.clone());
-        let served = execution.run(last_write).await.or_else(|error| execution.refuse_loser(error));
-        execution.note_end(&served);
+        let rescue = OptionFuture::from(code.counts().then(|| Box::pin(self.rescue_early(code))));
+        let served = tokio::select! {
+            biased;
+            served = execution.run(last_write) => served,
+            Some(never) = rescue => match never {},
+        };
+        let served = served.or_else(|error| execution.refuse_loser(error));
+        execution.note_end(&served, client);
 
         let served = execution.doubt.take().map_or(served, |doubt| Err(doubt.proposal.reason.into()));
         if served.is_err() && code.name == "watch" {
@@ -357,9 +365,9 @@ impl<'a> Execution<'a> {
             Reading::Undecided => return self.wait_for_conclusion(&read, Vec::new()).await,
             Reading::OnMinority(grants) => return self.wait_for_conclusion(&read, grants).await,
             Reading::Released(record) => {
-                // The proxy that released it may have died before it deleted the records.
-                let lock = (resource, &record.token());
-                coordinator.submit_releases(read.quorum.nodes(), lock, DeleteReason::Requested, WakeWaiters::Yes);
+                let left = read.with(|records| KeyState::candidates(&records.inspect, read.quorum));
+                let left = left.into_iter().find_map(|(it, left)| (it.grant() == record.grant()).then_some(left));
+                coordinator.end_in_background(&coordinator.ending(resource, &record, left, false));
                 return self.try_on_free().await;
             }
             Reading::Free => return self.try_on_free().await,
@@ -414,6 +422,9 @@ impl<'a> Execution<'a> {
             coordinator.check_registration(watcher, &Box::pin(coordinator.read_counters(resource)).await?)?;
         }
         let evaluated = self.evaluate(None)?;
+        if matches!(evaluated.change, KeyChange::Take(..)) {
+            self.join_race();
+        }
         if self.taking.has_attempted && evaluated.change != KeyChange::Nothing {
             // The votes were split: rivals that retry at the same time split them again.
             self.back_off().await?;

@@ -62,10 +62,9 @@ pub(super) struct Pipeline {
     pub(super) has_backlog: AtomicBool,
     /// A hash of the last acquisition that failed in an outage.
     pub(super) failed_take: AtomicU64,
-    /// When the last slow command ended.
-    pub(super) stalled_until: AtomicU64,
-    /// When the last acquisition or renewal ended.
-    pub(super) wrote_at: AtomicU64,
+    /// When the last command to end was read, and when it ended.
+    pub(super) read_at: AtomicU64,
+    pub(super) ended_at: AtomicU64,
 }
 
 impl ClientPresence {

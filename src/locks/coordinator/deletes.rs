@@ -1,5 +1,6 @@
 //! Sends the deletes of a lock's records, for a release or for the withdrawal of a failed attempt.
 
+use std::convert::identity;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use super::Coordinator;
 use crate::clock;
 use crate::lock::{
     DeleteReason, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVerdict, ReleaseVote, Resource, SafetyBounds, Token,
+    Ttl,
 };
 use crate::log::text;
 use crate::primary::operation::ReclaimStep;
@@ -20,6 +22,20 @@ const LOG_TARGET: &str = "redlock_proxy::coordinator::release";
 pub(super) enum WakeWaiters {
     Yes,
     No,
+}
+
+/// A compare-and-delete of a lock's records.
+#[derive(Debug, Clone)]
+pub(super) struct Delete {
+    pub(super) resource: Resource,
+    pub(super) token: Token,
+    pub(super) reason: DeleteReason,
+    /// The ttl of the tombstones that it writes, if any.
+    pub(super) tombstone: Option<Ttl>,
+    /// For how long it is retried on a member that has not confirmed it.
+    pub(super) retry_for: Duration,
+    pub(super) timeout: Duration,
+    pub(super) wake: WakeWaiters,
 }
 
 impl Count for ReleaseTally {
@@ -50,40 +66,49 @@ impl Coordinator {
         resource: &Resource,
         token: &Token,
     ) -> (ReleaseVerdict, Arc<SingleRound<ReleaseTally>>) {
+        self.delete_round(&self.requested_delete(resource, token)).await
+    }
+
+    /// Like `release_round`, for any delete.
+    pub(super) async fn delete_round(&self, delete: &Delete) -> (ReleaseVerdict, Arc<SingleRound<ReleaseTally>>) {
         let (started, round) =
-            clock::read_once(|| (self.clock.now(), self.submit_release(resource, token, DeleteReason::Requested)));
+            clock::read_once(|| (self.clock.now(), self.submit_delete(NodeSet::ALL, delete, identity)));
         let verdict = round.verdict().await;
-        self.log_release(resource, token, &round, started, verdict);
+        self.log_release(&delete.resource, &delete.token, &round, started, verdict);
         (verdict, round)
     }
 
-    /// Asks all primaries to delete the lock's record if it holds `token`, and returns the object that collects their
-    /// votes.
-    pub(super) fn submit_release(
-        &self,
-        resource: &Resource,
-        token: &Token,
-        reason: DeleteReason,
-    ) -> Arc<SingleRound<ReleaseTally>> {
-        self.submit_release_within(resource, token, reason, self.rules.node_timeout)
+    /// Returns the delete of an ordinary release.
+    pub(super) fn requested_delete(&self, resource: &Resource, token: &Token) -> Delete {
+        Delete {
+            resource: resource.clone(),
+            token: token.clone(),
+            reason: DeleteReason::Requested,
+            tombstone: None,
+            // Until every record requested so far must have expired.
+            retry_for: self.longest(),
+            timeout: self.rules.node_timeout,
+            wake: WakeWaiters::Yes,
+        }
     }
 
-    pub(super) fn submit_release_within(
+    /// Sends a delete to the members among `targets`, and returns the round in which `count` collects their votes.
+    pub(super) fn submit_delete<C: Count<Vote = ReleaseVote>>(
         &self,
-        resource: &Resource,
-        token: &Token,
-        reason: DeleteReason,
-        timeout: Duration,
-    ) -> Arc<SingleRound<ReleaseTally>> {
+        targets: NodeSet,
+        delete: &Delete,
+        count: impl FnOnce(ReleaseTally) -> C,
+    ) -> Arc<SingleRound<C>> {
+        let Delete { ref resource, ref token, reason, tombstone, retry_for, timeout, wake } = *delete;
         self.before_delete(resource, token, reason);
         let quorum = self.quorum();
-        let round = SingleRound::new(ReleaseTally::new(quorum), quorum);
-        let now = self.clock.now();
-        // Retry until every record requested so far must have expired.
-        let until = now.after(self.longest());
-        let notice = self.release_notice(resource);
+        let targets = targets.intersection(quorum.nodes().collect());
+        let round = SingleRound::awaiting(targets, count(ReleaseTally::new(quorum)), quorum);
+
+        let until = self.clock.now().after(retry_for);
+        let notice = if wake == WakeWaiters::Yes { self.release_notice(resource) } else { None };
         let has_grace = self.set.has_grace();
-        for (id, node) in self.nodes(quorum) {
+        for (id, node) in self.nodes(quorum).filter(|(id, _)| targets.contains(*id)) {
             let mut ticket = Some(round.ticket(id));
             if has_grace && let Some(grace) = self.grace_of(id, token) {
                 self.submit_reclaim(
@@ -96,38 +121,38 @@ impl Coordinator {
             let resource = resource.clone();
             let token = token.clone();
             let notice = notice.clone();
-            let release = operation::Release { resource, token, until, notice, successor: None, ticket };
+            let release = operation::Release { resource, token, until, notice, successor: None, tombstone, ticket };
             node.submit(release.into(), timeout);
         }
+
         // Wake the head of the queue only now, so that its attempt is queued after the deletes.
-        self.queues.released(resource);
+        if wake == WakeWaiters::Yes {
+            self.queues.released(resource);
+        }
         round
     }
 
     /// Repeats a release on the members that lacked the record, since it may have overtaken another proxy's `SET` or
     /// repair.
-    pub(super) fn delete_overtaken(
-        self: &Arc<Self>,
-        resource: &Resource,
-        token: &Token,
-        round: Arc<SingleRound<ReleaseTally>>,
-    ) {
+    pub(super) fn delete_overtaken(self: &Arc<Self>, delete: Delete, round: Arc<SingleRound<ReleaseTally>>) {
         let coordinator = Arc::clone(self);
-        let resource = resource.clone();
-        let token = token.clone();
         tokio::spawn(self.clock.host(async move {
             round.complete().await;
             let lacking = round.with(|votes| votes.answered().without(votes.deleted()));
-            if !lacking.is_empty() {
-                tokio::time::sleep(SafetyBounds::PROMPT).await;
-                coordinator.submit_releases(
-                    lacking.iter(),
-                    (&resource, &token),
-                    DeleteReason::Requested,
-                    WakeWaiters::No,
-                );
-            }
+            coordinator.repeat_delete(lacking, &delete).await;
         }));
+    }
+
+    /// Waits for a write in flight, and sends a delete again. Returns the members that have confirmed it.
+    pub(super) async fn repeat_delete(&self, targets: NodeSet, delete: &Delete) -> NodeSet {
+        if targets.is_empty() {
+            return targets;
+        }
+
+        tokio::time::sleep(SafetyBounds::PROMPT).await;
+        let round = self.submit_delete(targets, &Delete { wake: WakeWaiters::No, ..delete.clone() }, identity);
+        round.complete().await;
+        round.with(ReleaseTally::answered)
     }
 
     /// Precedes every delete that the coordinator submits.
@@ -161,6 +186,7 @@ impl Coordinator {
             until: self.clock.now().after(self.longest()),
             notice: None,
             successor: Some(Box::new(successor)),
+            tombstone: None,
             ticket: None,
         };
         self.nodes[node.index()].submit(release.into(), self.rules.node_timeout);
@@ -183,7 +209,8 @@ impl Coordinator {
             let resource = resource.clone();
             let token = token.clone();
             let notice = notice.clone();
-            let release = operation::Release { resource, token, until, notice, successor: None, ticket: None };
+            let release =
+                operation::Release { resource, token, until, notice, successor: None, tombstone: None, ticket: None };
             self.nodes[id.index()].submit(release.into(), self.rules.node_timeout);
         }
         if wake == WakeWaiters::Yes {

@@ -2,7 +2,7 @@
 //!
 //! `extend` runs one extension. `leases` registers the session locks, `renewals` extends them, and `resume` binds a held
 //! lock to a connection. An extension that finds a record missing starts a `repair` or, in a grace period, a `reclaim`.
-//! `finality` keeps repairs from reviving a token that has ended.
+//! `finality` keeps repairs from reviving a token that has ended, and `strays` deletes the records in their way.
 
 pub(super) mod extend;
 mod finality;
@@ -13,9 +13,12 @@ mod renewals;
 pub(super) mod repair;
 mod resume;
 mod restart;
+mod strays;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use dashmap::DashSet;
 
 use self::leases::Leases;
 use self::loss_log::LossLog;
@@ -31,6 +34,8 @@ pub(super) struct Keeping {
     renewals: Renewals,
     loss_log: LossLog,
     repairs: Repairs,
+    /// The locks whose strays are being waited out.
+    obstructed: DashSet<Resource>,
     /// The sum of all [`Widening`](extend::Widening)s.
     widened_by: Mutex<usize>,
 }
@@ -43,6 +48,7 @@ impl Keeping {
             renewals: Renewals::default(),
             loss_log: LossLog::default(),
             repairs: Repairs::default(),
+            obstructed: DashSet::new(),
             widened_by: Mutex::new(0),
         }
     }

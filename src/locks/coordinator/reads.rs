@@ -3,19 +3,35 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::Coordinator;
+use crate::clock::Clock;
 use crate::limits::PRIMARIES;
-use crate::lock::{InspectTally, InspectVote, Moment, NodeId, NodeSet, Quorum, Readers, ReadersVote, Resource};
+use crate::lock::{Holder, InspectTally, InspectVote, Moment, NodeId, NodeSet, Quorum, Readers, ReadersVote, Resource};
 use crate::primary::{Count, SingleRound, Voters, operation};
 
 /// Collects the primaries' records of one lock.
 pub(super) struct Records {
     pub(super) inspect: InspectTally,
     pub(super) asked: Moment,
+    /// When each member's reply was read.
+    received: [Moment; PRIMARIES],
+    clock: Clock,
     is_enough: IsEnough,
     voters: Voters,
     /// The members that count as silent.
     ignored: NodeSet,
+}
+
+impl Records {
+    /// Returns each string that a member has shown, and when.
+    pub(super) fn shown(&self, quorum: Quorum) -> impl Iterator<Item = (&Bytes, Moment)> {
+        quorum.nodes().filter_map(|node| match self.inspect.vote(node) {
+            InspectVote::Held(Holder::Value(value), _) => Some((value, self.received[node.index()])),
+            _ => None,
+        })
+    }
 }
 
 /// A predicate that returns true when a read needs no further replies.
@@ -26,6 +42,7 @@ impl Count for Records {
 
     fn count(&mut self, node: NodeId, vote: InspectVote, quorum: Quorum) -> bool {
         self.inspect.handle_vote(node, if self.ignored.contains(node) { InspectVote::Unknown } else { vote });
+        self.received[node.index()] = self.clock.now();
         (self.is_enough)(&self.inspect, quorum)
     }
 
@@ -70,14 +87,27 @@ impl Coordinator {
         ignored: NodeSet,
         timeout: Duration,
     ) -> Arc<SingleRound<Records>> {
+        let asked = self.clock.now();
         let records = |quorum| Records {
             inspect: InspectTally::new(quorum),
-            asked: self.clock.now(),
+            asked,
+            received: [asked; PRIMARIES],
+            clock: self.clock,
             is_enough,
             voters,
             ignored,
         };
         self.submit_to_all(records, timeout, |ticket| operation::Inspect { resource: resource.clone(), ticket })
+    }
+
+    /// Returns the readers that one member stores, even if the others agree that there are none.
+    pub(super) async fn readers_on(&self, node: NodeId, resource: &Resource) -> ReadersVote {
+        let lists = ReaderLists(vec![ReadersVote::Unknown; PRIMARIES], Voters::Sound);
+        let round = SingleRound::awaiting([node].into_iter().collect(), lists, self.quorum());
+        let read = operation::InspectReaders { resource: resource.clone(), ticket: round.ticket(node) };
+        self.nodes[node.index()].submit(read.into(), self.rules.node_timeout);
+        round.complete().await;
+        round.with(|lists| lists.0[node.index()].clone())
     }
 
     /// Returns the readers that each node stores.

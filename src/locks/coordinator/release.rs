@@ -1,10 +1,11 @@
 //! RUNLOCK, RMUNLOCK and RBREAK.
 
+use std::convert::identity;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use super::deletes::WakeWaiters;
+use super::deletes::{Delete, WakeWaiters};
 use super::reporting::holds::Releaser;
 use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
@@ -72,7 +73,7 @@ impl Coordinator {
             self.counters.runlock_not_held.increment();
             return Released::NotHeld;
         }
-        let released = self.release_records(resource, token, Releaser::Holder).await;
+        let released = self.release_records(resource, token, renewed_elsewhere.is_some(), Releaser::Holder).await;
         if let Some(resource) = renewed_elsewhere.filter(|_| !matches!(released, Released::NotHeld)) {
             self.announce_break(&resource);
         }
@@ -113,14 +114,22 @@ impl Coordinator {
         self: &Arc<Self>,
         resource: Resource,
         token: Token,
+        is_renewed_elsewhere: bool,
         by: Releaser<'_>,
     ) -> Released {
         let started = self.clock.now();
         let is_own_grant = self.is_own_grant(&resource, &token);
-        let (verdict, round) = self.release_round(&resource, &token).await;
-        if !is_own_grant && verdict != ReleaseVerdict::NotHeld {
-            self.delete_overtaken(&resource, &token, Arc::clone(&round));
+        // That proxy's next renewal would rescue a record that this release has missed.
+        let tombstone = is_renewed_elsewhere.then(|| self.tombstone_ttl(None));
+        let delete = Delete { tombstone, ..self.requested_delete(&resource, &token) };
+
+        let (verdict, round) = self.delete_round(&delete).await;
+        if is_renewed_elsewhere {
+            self.finish_deletes(delete, Arc::clone(&round), ReleaseTally::answered);
+        } else if !is_own_grant && verdict != ReleaseVerdict::NotHeld {
+            self.delete_overtaken(delete, Arc::clone(&round));
         }
+
         if verdict == ReleaseVerdict::NoQuorum {
             let released = Box::pin(self.settle_release(&resource, &token, round)).await;
             self.note_release(&resource, token.as_bytes(), started, released.verdict(), by);
@@ -211,7 +220,8 @@ impl Coordinator {
         let released = if found.mode == Some(LockMode::Exclusive) && found.inspect.holder().is_none() {
             self.break_blocked(&resource, token, client).await
         } else {
-            self.release_records(resource.clone(), token, Releaser::Other(client)).await
+            let is_of_session = token.is_of_session();
+            self.release_records(resource.clone(), token, is_of_session, Releaser::Other(client)).await
         };
         if !matches!(released, Released::NotHeld) {
             self.announce_break(&resource);
@@ -226,7 +236,7 @@ impl Coordinator {
     async fn break_blocked(&self, resource: &Resource, token: Token, client: &ClientPresence) -> Released {
         // This form also matches the lock's own blockers.
         let token = AdoptedRecord::of_token(&token).map_or(token, |record| record.released(0).token());
-        let round = self.submit_release(resource, &token, DeleteReason::Requested);
+        let round = self.submit_delete(NodeSet::ALL, &self.requested_delete(resource, &token), identity);
         round.complete().await;
         match round.verdict().await {
             ReleaseVerdict::NoQuorum => Released::NoQuorum(self.explain(round.report())),

@@ -27,6 +27,7 @@ struct Heartbeats {
 #[derive(Debug, Clone, Copy)]
 struct Stall {
     began: Moment,
+    resumed: Moment,
     beats_left: u8,
     /// When the process had caught up.
     ended: Option<Moment>,
@@ -45,9 +46,14 @@ impl Stalls {
     }
 
     /// Returns the earliest arrival of a request that was read at `read_at`, if a stall may have delayed it.
-    fn arrival(&self, read_at: Moment, now: Moment) -> Option<Moment> {
+    pub(super) fn arrival(&self, read_at: Moment, now: Moment) -> Option<Moment> {
         let stall = self.lock().latest_stall(now)?;
         stall.ended.is_none_or(|ended| read_at < ended).then(|| stall.began.min(read_at))
+    }
+
+    /// Returns when this process last resumed after a stall.
+    pub(super) fn resumed(&self, now: Moment) -> Option<Moment> {
+        self.lock().latest_stall(now).map(|stall| stall.resumed)
     }
 
     fn lock(&self) -> MutexGuard<'_, Heartbeats> {
@@ -59,7 +65,7 @@ impl Heartbeats {
     /// A command may run before the first heartbeat after a stall.
     fn latest_stall(&self, now: Moment) -> Option<Stall> {
         let Some(last) = self.last.filter(|last| now.since(*last) > LONGEST_GAP) else { return self.stall };
-        Some(Stall { began: last, beats_left: CATCH_UP_BEATS, ended: None })
+        Some(Stall { began: last, resumed: now, beats_left: CATCH_UP_BEATS, ended: None })
     }
 }
 

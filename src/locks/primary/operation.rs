@@ -20,6 +20,7 @@ mod repair;
 mod revise;
 mod shared;
 mod take_over;
+mod tombstone;
 
 pub use self::acquire::Acquire;
 pub(crate) use self::announce::CHANNEL;
@@ -40,6 +41,7 @@ pub use self::release::{Release, Successor};
 pub use self::repair::Repair;
 pub use self::revise::Revise;
 pub use self::take_over::TakeOver;
+pub use self::tombstone::{Tombstone, TombstoneStep, TombstoneVote};
 use super::scripts::{GroupScript, Script};
 use crate::lock::Resource;
 
@@ -109,6 +111,8 @@ operations! {
     Reclaim,
     /// Deletes the record if it holds the token.
     Release,
+    /// Reads or deletes a release's tombstone.
+    Tombstone,
     /// Publishes a notice to the other proxies.
     Announce,
     /// Updates, by compare-and-set, the primary's Paxos state for the next membership change.

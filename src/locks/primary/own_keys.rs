@@ -15,8 +15,10 @@ use crate::protocol::{encode_request, write_bulk, write_header};
 /// Like the names below, it lacks the key prefix, and is not a valid lock name.
 pub(crate) const MARKER_KEY: &[u8] = b"redlock-proxy:marker";
 
-/// The prefix of the short-lived keys with which repairs claim a primary.
+/// The prefix of the keys with which repairs claim a primary, and releases bar them.
 pub(crate) const GUARD_PREFIX: &[u8] = b"redlock-proxy:repair:";
+/// The value of a guard key whose grant has been released.
+pub(crate) const TOMBSTONE: &[u8] = b"ended";
 pub(crate) const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
 const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
 /// A majority's clock step. Under [`GUARD_PREFIX`], refills do not take it for a lock.

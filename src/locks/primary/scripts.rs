@@ -34,6 +34,7 @@ scripts! {
     RELEASE = "release",
     RELEASE_ADOPTED = "release_adopted",
     RELEASE_MANY = "release_many",
+    RELEASE_WITH_TOMBSTONE = "release_with_tombstone",
     REPAIR = "repair",
     REPAIR_MANY = "repair_many",
     REPAIR_READ = "repair_read",

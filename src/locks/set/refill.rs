@@ -10,7 +10,8 @@
 //!    scope](RefillScope). The later steps check each key again before they touch it.
 //! 2. *Sweep*: delete the records that are on the primary but on [no source](leftovers).
 //! 3. *Copy*: read every key of any source from all sources, and write the value that they [agree](agreed) on. Retry
-//!    keys on which they disagree. Sweep each copy shortly afterwards, since a release may have overtaken it.
+//!    keys on which they disagree. Sweep each copy shortly afterwards, since a release may have overtaken it. Copy
+//!    every source's tombstones too.
 //! 4. *Mark* the primary as sound.
 //!
 //! If too few members are sound, an intact one gets no copies, but keeps its own records: see `resume`.
@@ -65,7 +66,7 @@ use crate::lock::{
 use crate::primary::discovery::locator::locked;
 pub use crate::primary::members::Peers;
 use crate::primary::members::{Members, Promise, RefillKind};
-use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY};
+use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY, TOMBSTONE};
 use crate::primary::{Marker, NoVoteReason, RefillOrder};
 
 /// Holds one proxy's claim on a refill, so that others do not duplicate the work.
@@ -857,6 +858,13 @@ impl Edit {
 /// can last. If the remaining ttl already exceeds `quarantine`, because the lock was granted before `max_ttl_ms` was
 /// lowered, the cap is instead the constant `RECORD_MS`, the longest ttl that any configuration allows a record.
 pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift) -> Option<Vec<Edit>> {
+    let life = |left_ms: u64| {
+        let left = Duration::from_millis(left_ms.min(RECORD_MS));
+        let cap = if left <= quarantine { quarantine } else { Duration::from_millis(RECORD_MS) };
+        let life = (left + drift.during(left) + Duration::from_millis(DRIFT_MARGIN_MS)).min(cap);
+        u64::try_from(life.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(left_ms)
+    };
+
     if name.starts_with(FENCE_PREFIX) {
         let counter = |stored: &Stored| match stored {
             Stored::Text(digits, left_ms) => Some((std::str::from_utf8(digits).ok()?.parse::<u64>().ok()?, *left_ms)),
@@ -864,6 +872,14 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
         };
         let highest = found.iter().filter_map(counter).reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)));
         return Some(highest.map(|(number, left_ms)| Edit::Raise(number, left_ms.max(1))).into_iter().collect());
+    }
+    if is_guard(name) {
+        let tombstone = |stored: &Stored| match stored {
+            Stored::Text(value, left_ms) if value == TOMBSTONE => Some(*left_ms),
+            _ => None,
+        };
+        let put = |left_ms| Edit::Put(Bytes::from_static(TOMBSTONE), life(left_ms));
+        return Some(found.iter().filter_map(tombstone).max().map(put).into_iter().collect());
     }
     if AdoptedRecord::is_in_doubt(found.iter().map(Stored::text)) {
         return None;
@@ -883,12 +899,6 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
             _ => return None,
         }
     }
-    let life = |left_ms: u64| {
-        let left = Duration::from_millis(left_ms.min(RECORD_MS));
-        let cap = if left <= quarantine { quarantine } else { Duration::from_millis(RECORD_MS) };
-        let life = (left + drift.during(left) + Duration::from_millis(DRIFT_MARGIN_MS)).min(cap);
-        u64::try_from(life.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(left_ms)
-    };
     match holder {
         Some((value, left_ms)) => readers.is_empty().then(|| vec![Edit::Put(value.clone(), life(left_ms))]),
         None => {
@@ -986,6 +996,11 @@ fn is_record(name: &[u8]) -> bool {
     !name.starts_with(FENCE_PREFIX)
         && !name.starts_with(GUARD_PREFIX)
         && ![CLAIM_KEY, VETO_KEY, Resource::of_change().as_bytes()].contains(&name)
+}
+
+/// Whether this is a grant's guard key. The other keys under its prefix belong to one member's grace period or clock.
+fn is_guard(name: &[u8]) -> bool {
+    name.strip_prefix(GUARD_PREFIX).is_some_and(|hash| hash.len() == 16 && hash.iter().all(u8::is_ascii_hexdigit))
 }
 
 /// Fails if one of `names` is the marker of another set whose key prefix starts with ours. That set may already be

@@ -170,6 +170,7 @@ impl FakePrimaries {
             | Operation::Reclaim(_)
             | Operation::Negotiate(_)
             | Operation::Revise(_)
+            | Operation::Tombstone(_)
             | Operation::Repair(_) => {}
             Operation::Raise(raise) => answer(raise.raise.ticket, || RaiseVote::Raised(None, RecordCheck::Kept)),
             Operation::Extend(Extend { resource, token, ticket, .. }) => {
@@ -218,6 +219,7 @@ fn describe(operation: &Operation) -> String {
         Operation::InspectPermits(_) => "inspect permits",
         Operation::InspectReaders(_) => "inspect readers",
         Operation::Repair(_) => "repair",
+        Operation::Tombstone(_) => "tombstone",
         Operation::Negotiate(_) => "negotiate",
         Operation::Query(_) => "query",
         Operation::Reclaim(_) => "reclaim",

@@ -47,7 +47,7 @@ async fn main() -> ExitCode {
     let runtime = Handle::current();
     let queue = Mutex::new(programs.iter());
     let next = || queue.lock().expect("no program runs under the lock").next();
-    let passes = |program: &&Program| {
+    let check = |program: &&Program| {
         let began = Instant::now();
         let outcome = runtime.block_on(run(program, &stage));
         report(program, began.elapsed(), &outcome);
@@ -56,7 +56,7 @@ async fn main() -> ExitCode {
 
     // The kernel kills a program when the thread that started it exits. So each has a thread that waits for it.
     let passed: usize = thread::scope(|scope| {
-        let workers = [(); CONCURRENT_PROGRAMS].map(|()| scope.spawn(|| from_fn(next).filter(passes).count()));
+        let workers = [(); CONCURRENT_PROGRAMS].map(|()| scope.spawn(|| from_fn(next).filter(check).count()));
         workers.into_iter().map(|worker| worker.join().expect("no check panics")).sum()
     });
 

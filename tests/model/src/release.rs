@@ -58,7 +58,7 @@ pub enum ReleaseRules {
     NotCopied,
     /// Tombstones expire with the released record, although a failed renewal has prolonged another.
     ExpiresEarly,
-    /// A marked delete removes any version.
+    /// A marked delete removes any version while the release may still lose.
     NoVersionGuard,
     /// A marked delete removes a blocker while the release may still lose.
     DeletesBlockersEarly,
@@ -419,8 +419,9 @@ impl Release {
         let is_deleted = match state.members[at].record {
             None => true,
             _ if matches!(self.rules, ReleaseRules::NoVersionGuard | ReleaseRules::OlderProxies) => true,
+            _ if state.phase >= Phase::Answered => true,
             // It may stand for a re-entry that has defeated this release.
-            Some(BLOCKER) => state.phase >= Phase::Answered || self.rules == ReleaseRules::DeletesBlockersEarly,
+            Some(BLOCKER) => self.rules == ReleaseRules::DeletesBlockersEarly,
             Some(record) => record.version == RELEASED || record.version < ballot,
         };
         is_deleted.then(|| self.erase(&mut state.members[at]))

@@ -28,7 +28,7 @@ struct Faulty {
 #[derive(Default)]
 struct Notes {
     answered: HashSet<(usize, Token)>,
-    released: HashSet<Token>,
+    released: HashSet<(usize, Token)>,
     /// How many primaries have accepted each fencing token.
     accepted: HashMap<FenceNumber, usize>,
     /// For each primary and lock, when its backoff ends and how long it was.
@@ -124,8 +124,7 @@ impl Faulty {
                 it.ticket.is_none() && !notes.answered.contains(&(index, it.token.clone()))
             }
             (Canary::SlowReleaseBarsNothing, Operation::Release(it)) => {
-                notes.released.extend(it.ticket.as_ref().map(|_| it.token.clone()));
-                it.ticket.is_none() && notes.released.contains(&it.token)
+                !notes.released.insert((index, it.token.clone()))
             }
             (Canary::AcquiresLost, Operation::Acquire(_)) => {
                 notes.acquires += 1;
@@ -186,6 +185,10 @@ impl Faulty {
             (Canary::SlowReleaseBarsNothing, Operation::Repair(bar)) if matches!(bar.step, RepairStep::Bar { .. }) => {
                 bar.ticket.answer(RepairVote::Vacant);
                 return None;
+            }
+            (Canary::SlowReleaseBarsNothing, Operation::Release(mut release)) => {
+                release.tombstone = None;
+                release.into()
             }
             (Canary::TakeOverRevokesNothing, Operation::Repair(repair)) if repair.step == RepairStep::Revoke => {
                 Repair { step: RepairStep::Read, ..repair }.into()

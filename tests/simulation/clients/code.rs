@@ -38,6 +38,10 @@ impl Code {
         }
     }
 
+    pub(super) fn counts(self) -> bool {
+        matches!(self, Self::Hash | Self::Redisson)
+    }
+
     pub(super) fn renew(self) -> String {
         self.if_held("redis.call('pexpire', KEYS[1], ARGV[2])")
     }

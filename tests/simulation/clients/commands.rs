@@ -41,7 +41,7 @@ impl Command {
         session: Option<Arc<LockSession>>,
     ) -> Result<Renewed, String> {
         if self.kind == Kind::Adopted {
-            return self.renew_adopted().await;
+            return self.renew_adopted(&self.code.renew()).await;
         }
 
         let Self { held: Held { resources, token, .. }, proxy: Proxy { coordinator, .. }, client, .. } = self;
@@ -95,8 +95,17 @@ impl Command {
         }
     }
 
-    async fn renew_adopted(&self) -> Result<Renewed, String> {
-        let Some(lock) = self.evaluate(&self.code.renew()).await?.lock else { return Ok(Renewed::Lost) };
+    /// Takes an adopted lock again, and leaves a counted one once.
+    pub(super) async fn reenter(self) -> Result<Renewed, String> {
+        let renewed = self.renew_adopted(&self.code.take().expect("a re-entrant lock")).await?;
+        if self.code.counts() && matches!(renewed, Renewed::For(_)) {
+            self.evaluate(&self.code.release()).await?;
+        }
+        Ok(renewed)
+    }
+
+    async fn renew_adopted(&self, script: &str) -> Result<Renewed, String> {
+        let Some(lock) = self.evaluate(script).await?.lock else { return Ok(Renewed::Lost) };
         if !lock.is_whole(self.proxy.coordinator.clock().now()) {
             return Err(TOO_LATE.to_owned());
         }

@@ -14,7 +14,7 @@ use super::commands::{Command, Renewed};
 use super::request::Held;
 use super::{Actor, Client, Ending, Kind, Renewal, connect, is_over};
 use crate::canaries::Canary;
-use crate::oracles::{Call, Renewer};
+use crate::oracles::{Call, Key, Renewer};
 use crate::schedule::Ms;
 use crate::world::{Proxy, now, sleep, with};
 
@@ -39,6 +39,9 @@ impl Actor {
         // An early use would multiply a crowd's short holds.
         if with(|world| world.setup.is_routine) && !self.client.is_in_crowd && self.random.percent(50) {
             self.use_early(&mut held).await;
+        }
+        if self.client.reenters && self.random.percent(50) {
+            self.reenter(&held).await;
         }
         while now() < end && !is_over() {
             self.renew(&mut held).await;
@@ -71,6 +74,53 @@ impl Actor {
                 // The take-over may have had its effect.
                 None => with(|world| world.ledger.grants[held.grant].is_lost = true),
             }
+        }
+    }
+
+    async fn reenter(&mut self, held: &Held) {
+        sleep(self.random.between(0, 200)).await;
+        let Some(proxy) = self.proxy().filter(|_| held.is_alive()) else { return };
+        let (grant, process) = (held.grant, proxy.process);
+        let grounds = with(|world| world.grounds_for_denial(grant, process));
+        let call = Call { name: "a re-entry", lock: self.client.lock, process, asked: now(), wait: 0 };
+
+        let reply = self.call(held, &proxy, Command::reenter).await;
+        with(|world| {
+            world.check_reply(call, reply.as_ref().err());
+            match reply {
+                // If its lock has ended meanwhile, this has taken another, of which the ledger knows nothing.
+                Ok(Renewed::For(_)) if world.is_on_quorum(grant) && world.now < world.ledger.grants[grant].until => {
+                    world.verdict.count("re-entries");
+                }
+                Ok(Renewed::Lost) => world.denied(grant, grounds.or(world.grounds_for_denial(grant, process))),
+                // The count is unknown, so the lock is left to expire.
+                _ => world.ledger.grants[grant].is_lost = true,
+            }
+        });
+    }
+
+    async fn renew_late(&mut self, held: Held) {
+        let Some(proxy) = connect(self.client.proxy + 1) else { return };
+        sleep(RETRY_DELAY).await;
+        let last_chance = with(|world| {
+            let round_trip = |server| world.round_trip(world.processes[proxy.process].host, server);
+            let copies = world.copies(held.grant, Key::of(self.client.lock));
+            let mut round_trips: Vec<Ms> = copies.clone().map(|it| round_trip(it.server)).collect();
+            round_trips.sort_unstable();
+
+            // An adopted lock's renewal first reads, and gets promises.
+            let rounds = if self.client.kind == Kind::Adopted { 2 } else { 0 };
+            let lead = rounds * round_trips.get(round_trips.len() / 2).unwrap_or(&0) + 2;
+            copies.map(|it| it.until.saturating_sub(lead + round_trip(it.server) / 2)).max()
+        });
+        sleep(last_chance.unwrap_or(0).saturating_sub(now())).await;
+
+        let ttl = proxy.coordinator.longest_adopted(proxy.max_ttl.ttl());
+        let grant = held.grant;
+        with(|world| world.ledger.grants[grant].is_lost = true);
+        let renew = |command: Command| command.extend(Ttl::clamped(ttl), None, None);
+        if let Ok(Renewed::For(validity)) = self.call(&Held { ttl, ..held }, &proxy, renew).await {
+            with(|world| world.told(grant, proxy.process, world.now + validity));
         }
     }
 
@@ -202,8 +252,7 @@ impl Actor {
         let connection = session.clone().map(|session| (proxy.clone(), session));
         self.sessions.extend(connection.clone());
 
-        let extend = |proxy, client| self.command(held, proxy, client).extend(ttl, within, session);
-        let renewed = proxy.call(extend).await.ok_or(NO_REPLY)??;
+        let renewed = self.call(held, proxy, |command| command.extend(ttl, within, session)).await?;
         if matches!(renewed, Renewed::For(_)) {
             held.session = connection.or(held.session.take());
         }
@@ -225,6 +274,7 @@ impl Actor {
                 return proxy.coordinator.stream_ended(session);
             }
             (Ending::Close, _) => return,
+            (Ending::LateRenewal, _) => return self.renew_late(held).await,
             (Ending::ReleaseAt(proxy), _) => connect(proxy),
             _ => self.proxy(),
         };
@@ -257,11 +307,19 @@ impl Actor {
     /// Returns whether the lock was held, or `None` after an error.
     async fn release(&self, held: &Held, proxy: &Proxy) -> Option<bool> {
         let call = Call { name: "a release", lock: self.client.lock, process: proxy.process, asked: now(), wait: 0 };
-        let reply = proxy.call(|proxy, client| self.command(held, proxy, client).release()).await;
-        let reply = reply.unwrap_or_else(|| Err(NO_REPLY.to_owned()));
-
+        let reply = self.call(held, proxy, Command::release).await;
         with(|world| world.check_reply(call, reply.as_ref().err()));
         reply.ok()
+    }
+
+    async fn call<T: Send + 'static, F: Future<Output = Result<T, String>> + Send + 'static>(
+        &self,
+        held: &Held,
+        proxy: &Proxy,
+        run: impl FnOnce(Command) -> F,
+    ) -> Result<T, String> {
+        let run = |proxy, client| run(self.command(held, proxy, client));
+        proxy.call(self.client.stays_connected, run).await.ok_or(NO_REPLY)?
     }
 
     fn command(&self, held: &Held, proxy: Proxy, client: Arc<ClientPresence>) -> Command {

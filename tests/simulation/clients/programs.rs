@@ -8,7 +8,7 @@ use redlock_locks::adopt::{LockCode, LockWatch, ScriptTexts};
 use redlock_locks::coordinator::{ClientPresence, Served, Unserved};
 use redlock_locks::lock::Ttl;
 use redlock_locks::protocol::Reply;
-use support::linearizable::{Connection, Dialect, Framing, Profile, Request, Response, Spec, Workload};
+use support::linearizable::{Connection, Dialect, Framing, Profile, Request, Response, Spec, Workload, shows_holder};
 use support::{Random, Value};
 use tokio::time::timeout;
 
@@ -17,7 +17,7 @@ use super::{is_over, spawn};
 use crate::canaries::{self, Canary};
 use crate::oracles::Key;
 use crate::schedule::Ms;
-use crate::world::{Proxy, World, sleep, with};
+use crate::world::{Proxy, World, now, sleep, with};
 
 const MAX_TTL: Ms = 1_000;
 /// The steps of all clients together.
@@ -39,10 +39,12 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
+    fn spec(self) -> Spec {
+        Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL, max_delay: Duration::from_millis(self.max_delay) }
+    }
+
     pub(crate) fn start(self, world: &mut World) {
-        let spec =
-            Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL, max_delay: Duration::from_millis(self.max_delay) };
-        let workload = Workload::new(spec, self.profile, self.seed, world.setup.proxies.len());
+        let workload = Workload::new(self.spec(), self.profile, self.seed, world.setup.proxies.len());
         for number in 0..self.clients {
             let random = Random::stream(self.seed, 900 + number as u64);
             let session = Session { programs: self, random, texts: ScriptTexts::default(), watch: None };
@@ -122,14 +124,14 @@ impl Connection for Session {
         };
         let minority_decisions = || with(|world| world.processes[proxy.process].counters.minority_decisions.value());
         let before = minority_decisions();
+        let asked = now();
         let mut served = self.serve(proxy.clone(), self.lock_code(request, watch.clone())).await;
         if canary == Some(Canary::RepeatedAfterAnEffect) && matches!(served, Some(Err(Unserved::NoQuorum(_)))) {
             served = self.serve(proxy.clone(), self.lock_code(request, watch.clone())).await;
         }
-        // Such a reply is right only through one failure, which the routine worlds check.
-        if minority_decisions() > before && matches!(served, Some(Ok(Served { lock: None, .. }))) {
-            return Response::Failed;
-        }
+        let is_on_minority = minority_decisions() > before
+            && matches!(served, Some(Ok(Served { lock: None, .. })))
+            && with(|world| world.may_lack_member(proxy.process, asked));
         if self.random.percent(self.programs.impatience) {
             sleep(self.random.between(1, 80)).await;
         }
@@ -166,6 +168,11 @@ impl Connection for Session {
             }
             Some(Err(_)) | None => return Response::Failed,
         };
+        // See "What no proxy can know" in docs/guarantees.md.
+        let during = Duration::from_millis(asked)..Duration::from_millis(now());
+        if is_on_minority && shows_holder(&self.programs.spec(), request, &reply, &during) {
+            return Response::Failed;
+        }
         if request.framing != Framing::Watched {
             self.watch = watch.map(|watch| (watch, proxy.process));
         }

@@ -5,7 +5,7 @@ use redlock_locks::lock::Token;
 use super::records::Record;
 use super::truth::RESUMPTION;
 use super::{Excuse, Key, Oracle};
-use crate::clients::Renewal;
+use crate::clients::{Kind, Renewal};
 use crate::history::label;
 use crate::hosts::{Hosts, MEMBERS};
 use crate::schedule::Ms;
@@ -47,7 +47,7 @@ impl World {
             let lost_at = self.truth.lost_at[copy.server % MEMBERS];
             Excuse::first([
                 (is_late && copy.is_from("refill_write") && copy.is_after_loss, Excuse::MissedRelease),
-                (is_late && copy.is_from("rescue") && self.has_missed_release(id), Excuse::MissedRelease),
+                (is_late && self.is_unbarred_rescue(id, copy) && self.has_missed_release(id), Excuse::MissedRelease),
                 (is_late && copy.is_from("acquire"), Excuse::DelayedAcquire),
                 (
                     copy.writer.is_some() && copy.from < self.truth.failed_over_at[copy.server % MEMBERS],
@@ -63,6 +63,18 @@ impl World {
         let excuse = excuse.or_else(|| self.unheard_end(id)).or_else(|| self.uncovered(self.set_of(id), ended));
         let what = format!("{grant} {how} after its release");
         self.judge(Oracle::Finality, Some(grant.lock()), excuse, what);
+    }
+
+    /// Whether a rescue has written `copy`, after a release that leaves no lasting tombstones.
+    fn is_unbarred_rescue(&self, id: usize, copy: &Record) -> bool {
+        let request = self.ledger.request_of(id);
+        let client = request.client;
+        let is_released_elsewhere = client.renewal == Renewal::Session
+            && !client.is_erratic
+            && self.ledger.grants[id].released_through != Some(request.process)
+            && copy.writer.is_some_and(|writer| writer.process == request.process);
+
+        copy.is_from("rescue") && client.kind != Kind::Adopted && !is_released_elsewhere
     }
 
     /// Whether a record of this grant has outlived its release by the time for which a rescue waits.

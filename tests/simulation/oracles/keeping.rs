@@ -6,7 +6,7 @@
 use super::records::Record;
 use super::truth::{PATIENCE, RESUMPTION};
 use super::{Excuse, Oracle, Standing};
-use crate::clients::{Kind, Renewal};
+use crate::clients::{Ending, Kind, Renewal};
 use crate::history::note;
 use crate::hosts::{Hosts, MASTERS, MEMBERS, NONE};
 use crate::schedule::{Discovery, Ms};
@@ -17,6 +17,9 @@ const UNTIL_GRACE: Ms = 5_500;
 
 /// The guarantees' shortest ttl for a lock that is renewed through a failure.
 const SHORTEST_TTL: Ms = 10_000;
+
+/// A repair's tries, the longest round, and the reads around it.
+const UNTIL_CLEARED: Ms = 10_000;
 
 /// Who renews a lock whenever a third of its ttl has passed, and retries until it succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,11 +47,13 @@ pub(super) struct Upkeep {
     /// Whether another process than the one that granted it has renewed it.
     is_renewed_elsewhere: bool,
     /// When a proxy removed each member's record, and when that would have expired.
-    removed: [(Ms, Ms); MEMBERS],
+    pub(super) removed: [(Ms, Ms); MEMBERS],
     /// Since when nothing has been in the way of a repair.
     repairable_since: Ms,
     /// The process that owes a repair, and by when.
     repair: Option<(usize, Ms)>,
+    /// The process whose renewal has met another grant's leftover, and when.
+    obstructed: Option<(usize, Ms)>,
     pub(super) is_counter_lost: bool,
 }
 
@@ -76,6 +81,7 @@ impl World {
         if grant.until == 0 || grant.upkeep.repairable_since + 2 * PATIENCE + 4 * longest.unwrap_or(0) < self.now {
             grant.upkeep.repair.get_or_insert((process, due));
         }
+        grant.upkeep.obstructed.get_or_insert((process, self.now));
         grant.upkeep = Upkeep {
             possible_for: 0,
             chance: None,
@@ -176,6 +182,10 @@ impl World {
     pub(super) fn storing(&self, id: usize) -> Hosts {
         let members = |key| self.copies(id, key).map(|copy| copy.server % MEMBERS).collect();
         self.ledger.grants[id].keys.iter().fold(MASTERS, |all, key| all & members(*key))
+    }
+
+    pub(crate) fn is_on_quorum(&self, id: usize) -> bool {
+        self.storing(id).count() >= self.truth.sets[self.set_of(id)].majority()
     }
 
     fn may_reclaim(&self, id: usize, process: &Process) -> bool {
@@ -292,6 +302,27 @@ impl World {
         is_taken_over.then_some(Excuse::TakenOver).or_else(|| self.uncovered_grant(id))
     }
 
+    /// A repair removes the leftover of a renewal that has come too late.
+    fn watch_obstruction(&mut self, id: usize, needs_repair: bool) {
+        let grant = &self.ledger.grants[id];
+        let Some((process, since)) = grant.upkeep.obstructed else { return };
+        let is_leftover = |record: &&Record| {
+            let other = self.ledger.grant_of(&record.value).filter(|other| *other != id);
+            let is_overrun = other.is_some_and(|it| self.ledger.request_of(it).client.ending == Ending::LateRenewal);
+            is_overrun && record.from < since && self.now < record.until && self.is_master(record.server)
+        };
+        let leftover = self.ledger.locks[&grant.keys[0]].records.iter().find(is_leftover);
+
+        if let Some(leftover) = leftover.filter(|_| needs_repair && self.processes[process].is_serving()) {
+            if self.now < since + UNTIL_CLEARED {
+                return;
+            }
+            let what = format!("a leftover keeps {grant} off {:?}", Hosts::one(leftover.server));
+            self.judge(Oracle::Repair, Some(grant.lock()), None, what);
+        }
+        self.ledger.grants[id].upkeep.obstructed = None;
+    }
+
     fn watch_repair(&mut self, id: usize) {
         let grant = &self.ledger.grants[id];
         let number = self.set_of(id);
@@ -305,19 +336,20 @@ impl World {
             let has_slow_requests = self.now + it.sight.round_trip < it.sight.drained_at;
             !has_slow_requests && self.voters(it, false, self.ledger.request_of(id).ttl) == set.listed
         };
-        let is_repairable = set.listed & !storing != NONE
+        let needs_repair = set.listed & !storing != NONE
             && self.serving(number).all(|it| is_calm(it) && (storing & set.listed).count() >= self.quorum(it))
-            && (set.at_least(Standing::Sound) == set.listed && self.service_time == 0)
-            && !grant
-                .keys
-                .iter()
-                .any(|key| self.ledger.locks[key].records.iter().any(|it| is_foreign(it) || is_astray(it)));
+            && (set.at_least(Standing::Sound) == set.listed && self.service_time == 0);
+        let mut records = grant.keys.iter().flat_map(|key| &self.ledger.locks[key].records);
+        let is_repairable = needs_repair && !records.any(|it| is_foreign(it) || is_astray(it));
+
+        self.watch_obstruction(id, needs_repair);
+        let grant = &self.ledger.grants[id];
         match grant.upkeep.repair {
             Some((process, due)) if is_repairable && self.processes[process].is_serving() => {
                 if self.now < due {
                     return;
                 }
-                let what = format!("{grant} is not written to {:?}", set.listed & !storing);
+                let what = format!("{grant} is not written to {:?}", self.truth.sets[number].listed & !storing);
                 let since = grant.upkeep.repairable_since.max(self.ledger.request_of(id).answered + 100);
                 let is_rival = |it: &Record| since < it.from && !grant.owns(&it.value);
                 let met_rival = grant.keys.iter().any(|key| self.ledger.locks[key].all_records().any(is_rival));

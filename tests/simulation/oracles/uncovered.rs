@@ -7,7 +7,7 @@ use redlock_locks::primary::MarkerState;
 use redlock_locks::settings::Quarantine;
 
 use super::records::Record;
-use super::truth::Step;
+use super::truth::{PATIENCE, Step};
 use super::{Excuse, Key, Standing};
 use crate::hosts::{Hosts, MASTERS, MEMBERS, NONE, twin};
 use crate::schedule::{Discovery, Ms};
@@ -59,7 +59,13 @@ impl World {
                 || member.recovered_at >= grant.started
                 || steps().any(|step| step.members.has(it))
         };
-        let explained = cases.iter().fold(MASTERS.filter(has_own_loss), |all, case| all | case.members);
+        // Without a quarantine, a proxy takes a lost record for a deleted one, and so for proof of a release.
+        let is_mistaken = |it: usize| {
+            let removed_at = grant.upkeep.removed[it].0;
+            cases.iter().any(|case| case.excuse == Excuse::QuarantineOff && case.at < removed_at)
+        };
+        let excused = MASTERS.filter(|it| has_own_loss(it) || is_mistaken(it));
+        let explained = cases.iter().fold(excused, |all, case| all | case.members);
         let open: Hosts = servers.iter().map(|server| server % MEMBERS).collect();
         cases.first().filter(|_| open & grant.protectors & !explained == NONE).map(|case| case.excuse)
     }
@@ -152,8 +158,10 @@ impl World {
         let is_hidden_from = |it: &Process, member: usize| match self.setup.discovery[member] {
             Discovery::Address | Discovery::OneShard => true,
             Discovery::Name => {
-                let is_misrouted = |server| self.now < self.network.path(it.host, server).misrouted_until;
-                self.now < self.network.name_server_down_until || is_misrouted(member) || is_misrouted(twin(member))
+                // The proxy needs that long to follow the name once it resolves properly.
+                let is_recent = |until: Ms| until > 0 && self.now < until + PATIENCE;
+                let is_misrouted = |server| is_recent(self.network.path(it.host, server).misrouted_until);
+                is_recent(self.network.name_server_down_until) || is_misrouted(member) || is_misrouted(twin(member))
             }
             Discovery::Sentinel | Discovery::Cluster => false,
         };

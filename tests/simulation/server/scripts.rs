@@ -83,7 +83,7 @@ impl Dialect {
         let flags = String::from_utf8_lossy(scripts::UNDECLARED_KEYS);
         let head = match script.name() {
             _ if self != Self::OneShard || keys.len() == 1 => words(&["EVAL", source, &count]),
-            "repair" | "reclaim" => words(&["EVAL", &format!("{flags}{source}"), "0"]),
+            "repair" | "reclaim" | "release_with_tombstone" => words(&["EVAL", &format!("{flags}{source}"), "0"]),
             _ => words(&["EVAL", &format!("{flags}{}{source}", *scripts::KEYS_FROM_ARGUMENTS), "0", &count]),
         };
         [head, keys.iter().map(|key| self.key(key)).collect(), arguments].concat()
@@ -226,6 +226,7 @@ impl Generator {
             "trial" => (&["a"], &[]),
             "release" => (&["a"], &[&other]),
             "release_adopted" => (&["a"], &[&self.token("adopted")]),
+            "release_with_tombstone" => (&["a", "guard"], &[&token, kind, &ttl]),
             "extend" => (&["a"], &[&other, &ttl]),
             "take_over" => (&["a"], &[&other, &self.token("exclusive"), &ttl]),
             "accept" if self.random.percent(50) => (&["a"], &[&self.token("adopted"), &ttl, "prolong"]),

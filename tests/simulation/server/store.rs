@@ -100,6 +100,10 @@ impl Store {
     }
 
     /// Returns a key's contents, even if they have expired.
+    pub(crate) fn count_strings(&self, text: &str) -> usize {
+        self.entries.values().filter(|entry| matches!(&entry.value, Value::Text(value) if value == text)).count()
+    }
+
     pub(crate) fn peek(&self, key: &[u8]) -> Option<&Entry> {
         self.entries.get(key)
     }

@@ -142,8 +142,12 @@ impl Proxy {
         }
     }
 
-    /// Like `run`, for a client that [gives up](Self::times_out) and disconnects. The command then goes on without it.
-    pub(crate) async fn call<T, F>(&self, command: impl FnOnce(Self, Arc<ClientPresence>) -> F) -> Option<T>
+    /// Like `run`, for a client that [gives up](Self::times_out). The command then goes on without it.
+    pub(crate) async fn call<T, F>(
+        &self,
+        stays_connected: bool,
+        command: impl FnOnce(Self, Arc<ClientPresence>) -> F,
+    ) -> Option<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -158,7 +162,9 @@ impl Proxy {
                         reply = &mut running => return reply,
                         () = self.times_out() => {}
         }
-        client.leave();
+        if !stays_connected || self.paused_for() > 0 || self.machine.is_clock_stopped() {
+            client.leave();
+        }
         tokio::spawn(running);
         None
     }

@@ -169,6 +169,67 @@ async fn a_delayed_del_ends_the_lock_that_was_held_when_it_arrived() {
     assert_eq!(replies[0], Value::Integer(1));
 }
 
+/// Only the second lock of each pair changes hands, with the same value. The connection's own take must not vouch for it.
+#[tokio::test]
+async fn a_release_behind_a_data_command_ends_only_an_older_grant() {
+    let mut stage = Stage::start().await;
+    let mut keys = Vec::new();
+    for through in [&stage.proxy, &stage.other] {
+        keys.push([stage.taken(through).await, stage.taken(through).await]);
+    }
+    let own = lock();
+
+    // A proxy must know that the upstream needs no password before it serves a lock without it.
+    let mut successors = [stage.proxy.connect().await, stage.other.connect().await];
+    for successor in &mut successors {
+        assert_eq!(successor.call(&["GET", "page"]).await, Value::NullBulk);
+    }
+    let mut client = stage.proxy.connect().await;
+    assert_eq!(client.call(&["GET", "page"]).await, Value::NullBulk);
+    stage.fleet[3].pause();
+    client.send(&["GET", "page"]).await;
+    client.send(&["SETNX", &own, "me"]).await;
+    for key in keys.iter().flatten().chain([&own]) {
+        client.send(&["EVAL", RELEASE, "1", key, "me"]).await;
+    }
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    for ([_, lost], successor) in keys.iter().zip(&mut successors) {
+        join_all((0..3).map(async |primary| stage.fleet[primary].command(&["DEL", lost]).await)).await;
+        assert_eq!(successor.call(&["SET", lost, "me", "NX", "PX", "50000"]).await, Value::ok());
+    }
+    stage.fleet[3].resume();
+
+    let replies = client.read_replies(7).await;
+    for ([_, lost], replies) in keys.iter().zip(replies[2..].chunks(2)) {
+        assert!(replies[0] == Value::Integer(1) && replies[1].is_error_with("TRYAGAIN"), "{replies:?}");
+        assert_eq!(stage.other.command(&["GET", lost]).await, Value::bulk("me"));
+    }
+    assert_eq!(replies[6], Value::Integer(1));
+}
+
+#[tokio::test]
+async fn a_release_that_waits_survives_a_renewal_and_its_granters_exit() {
+    let stage = Stage::start().await;
+    let keys = [stage.taken(&stage.proxy).await, stage.taken(&stage.other).await, stage.taken(&stage.other).await];
+    let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
+    client.send(&["DEL", &keys[0]]).await;
+    client.send(&["DEL", &keys[1]]).await;
+    client.send(&["BLPOP", "jobs", "0"]).await;
+    client.send(&["EVAL", RELEASE, "1", &keys[2], "me"]).await;
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    for key in &keys[..2] {
+        assert_eq!(stage.proxy.command(&["PEXPIRE", key, "50000"]).await, Value::Integer(1));
+    }
+    stage.fleet[3].command(&["LPUSH", "jobs", "first"]).await;
+    assert_eq!(client.read_replies(3).await[1..], [Value::Integer(1), Value::Integer(1)]);
+
+    stage.other.kill();
+    stage.fleet[3].command(&["LPUSH", "jobs", "second"]).await;
+    assert_eq!(client.read_replies(2).await[1], Value::Integer(1));
+}
+
 #[tokio::test]
 async fn a_pipeline_changes_the_lock_that_it_took_during_a_stall() {
     let mut stage = Stage::start().await;

@@ -28,7 +28,7 @@ mod workload;
 use std::fmt;
 use std::time::Duration;
 
-pub use checker::{Violation, check};
+pub use checker::{Violation, check, shows_holder};
 pub use request::{Framing, Request};
 pub use tcp::TcpConnection;
 pub use workload::{Client, Connection, Profile, Response, Summary, Workload};

@@ -5,7 +5,7 @@
 //!
 //! | message | meaning |
 //! |---|---|
-//! | `age? <ID> <time> <version> <lock>` | Asks who wrote the version with this hash. The time is the asker's |
+//! | `age? <ID> <time> <hash> <lock>` | Asks who wrote the version or the grant with this hash. The time is the asker's |
 //! | `age <ID> <time> <microseconds>` | The writer's answer |
 
 use std::pin::pin;
@@ -22,7 +22,7 @@ use xxhash_rust::xxh64::xxh64;
 use crate::coordinator::Coordinator;
 use crate::coordinator::acquire::hints::HashCache;
 use crate::limits::{ADOPTED_CACHED_BYTES, ADOPTION_MESSAGES, RECONNECT_MAX};
-use crate::lock::{AdoptedRecord, Moment, Resource};
+use crate::lock::{AdoptedRecord, Moment, Precedence, Resource};
 
 #[derive(Default)]
 pub(super) struct AgeQueries {
@@ -34,7 +34,25 @@ pub(super) struct AgeQueries {
     others: OnceLock<mpsc::Sender<(u64, Bytes)>>,
 }
 
-/// The version had this `age` at some time between the other two.
+/// What a question is about.
+#[derive(Clone, Copy)]
+pub(super) enum Subject {
+    /// A record's version, which its writer knows.
+    Version,
+    /// Its grant, which the proxy that took it knows, unless that is of 0.8.0.
+    Grant,
+}
+
+impl Subject {
+    fn hash(self, record: &AdoptedRecord) -> u64 {
+        match self {
+            Self::Version => xxh64(&record.version_id(), 0),
+            Self::Grant => xxh64(record.grant(), 0),
+        }
+    }
+}
+
+/// The subject had this `age` at some time between the other two.
 struct Answer {
     asked: Moment,
     received: Moment,
@@ -42,13 +60,18 @@ struct Answer {
 }
 
 impl Coordinator {
-    /// Returns whether the version of `record` is known to have been written by the time that a command `arrived`.
-    pub(super) async fn was_written_by(&self, resource: &Resource, record: &AdoptedRecord, arrived: Moment) -> bool {
-        // Records outlive their ttl by at least this much, which leaves time for an answer to travel.
-        let limit = arrived.after(Duration::from_millis(self.margin_ms() / 2));
-        let version = hash_version(record);
-        if let Some(written) = self.written_at(resource, version) {
-            return written <= limit;
+    /// Returns whether the subject precedes a command, or `None` if that is still unknown after `patience`.
+    pub(super) async fn is_older(
+        &self,
+        (resource, record): (&Resource, &AdoptedRecord),
+        subject: Subject,
+        precedence: &Precedence,
+        patience: Duration,
+    ) -> Option<bool> {
+        let slack = Duration::from_millis(self.margin_ms() / 2);
+        let hash = subject.hash(record);
+        if let Some(written) = self.written_at(resource, hash) {
+            return precedence.is_older((written, written), slack);
         }
 
         let queries = &self.adopted.age_queries;
@@ -57,26 +80,22 @@ impl Coordinator {
         queries.open.insert(id, sender);
         let mut verdict = pin!(async {
             while let Some(Answer { asked, received, age }) = answers.recv().await {
-                if received <= limit.after(age) {
-                    return true;
-                }
-                if asked > limit.after(age) {
-                    break;
+                if let Some(is_older) = precedence.is_older((asked.before(age), received.before(age)), slack) {
+                    return is_older;
                 }
             }
             false
         });
 
-        // After a stall, either proxy may have to subscribe again.
-        let give_up = self.clock.now().after(self.contention_time());
+        let give_up = self.clock.now().after(patience);
         let mut is_older = None;
         while is_older.is_none() && self.clock.now() < give_up {
-            let question = format!("age? {id} {} {version} ", self.clock.now().as_micros());
+            let question = format!("age? {id} {} {hash} ", self.clock.now().as_micros());
             self.tell_proxies([question.as_bytes(), resource.as_bytes()].concat().into());
-            is_older = timeout(RECONNECT_MAX, &mut verdict).await.ok();
+            is_older = timeout(RECONNECT_MAX.min(patience), &mut verdict).await.ok();
         }
         queries.open.remove(&id);
-        is_older == Some(true)
+        is_older
     }
 
     /// Passes the other proxies' messages that the engine does not handle to `inbox`, unless it is full.
@@ -120,12 +139,11 @@ impl Coordinator {
         Some(())
     }
 
-    fn written_at(&self, resource: &Resource, version: u64) -> Option<Moment> {
+    fn written_at(&self, resource: &Resource, hash: u64) -> Option<Moment> {
         let (last, written) = self.adopted.last_writes.find_dated(resource, self.clock.now())?;
-        (hash_version(&last.record) == version).then_some(written)
+        if Subject::Version.hash(&last.record) == hash {
+            return Some(written);
+        }
+        last.taken_at.filter(|_| Subject::Grant.hash(&last.record) == hash)
     }
-}
-
-fn hash_version(record: &AdoptedRecord) -> u64 {
-    xxh64(&record.version_id(), 0)
 }

@@ -164,7 +164,8 @@ impl Coordinator {
         let window = grant.0.key.round.window;
         if let Some(record) = AdoptedRecord::of_token(grant.token()) {
             let round = WriteRound::Take(Arc::clone(&grant.0.key.round));
-            self.adopted.last_writes.insert(grant.resource(), LastWrite { record, window, round }, self.clock.now());
+            let now = self.clock.now();
+            self.adopted.last_writes.insert(grant.resource(), LastWrite::new(record, window, round, Some(now)), now);
         }
         self.prolong(AdoptedLock { grant, window, expiry, renewed_on: NodeSet::EMPTY }).await
     }

@@ -3,15 +3,15 @@
 //! To Paxos that record is just an old read: the promise compares it, and fails without effect if it is outdated. No
 //! reply depends on it unless the proposal is chosen.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::proposal::{Proposal, Proposed, RevisionTally, Source};
 use super::recent::Entry;
 use super::{Execution, Tried};
 use crate::adopt::Consulted;
-use crate::coordinator::ValidityWindow;
 use crate::coordinator::acquire::round::AcquireRound;
+use crate::coordinator::{ClientPresence, ValidityWindow};
 use crate::limits::ADOPTED_ACQUIRE_MS;
 use crate::lock::{AcquireVote, AdoptedRecord, GrantState, Moment, Quorum};
 use crate::primary::SingleRound;
@@ -22,6 +22,10 @@ pub(super) struct LastWrite {
     pub(super) record: AdoptedRecord,
     pub(super) window: ValidityWindow,
     pub(super) round: WriteRound,
+    /// When this proxy took the grant, if it did.
+    pub(super) taken_at: Option<Moment>,
+    /// The connection whose command wrote it, once that has ended.
+    pub(super) client: Weak<ClientPresence>,
 }
 
 /// The round that wrote a record. Its last votes arrive after the reply.
@@ -29,6 +33,17 @@ pub(super) struct LastWrite {
 pub(super) enum WriteRound {
     Take(Arc<AcquireRound>),
     Accept(Arc<SingleRound<RevisionTally>>),
+}
+
+impl LastWrite {
+    pub(super) fn new(
+        record: AdoptedRecord,
+        window: ValidityWindow,
+        round: WriteRound,
+        taken_at: Option<Moment>,
+    ) -> Self {
+        Self { record, window, round, taken_at, client: Weak::new() }
+    }
 }
 
 impl Entry for LastWrite {

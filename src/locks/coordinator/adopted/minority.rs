@@ -8,7 +8,12 @@
 //! | releases it | deletes its records and blockers |
 //! | is a rival's | is told that the lock is held |
 //! | changes it otherwise, or shows it | has it rescued, and then needs a quorum like any other |
+//!
+//! A grant with a tombstone is never rescued, and answers for no other. By itself it still refuses rivals, since its release
+//! may have lost.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +22,16 @@ use tokio::time::sleep;
 
 use super::proposal::Proposed;
 use super::{Execution, OUTDATED, Tried, unchanged};
-use crate::adopt::{Evaluated, HeldKey, KeyChange};
+use crate::adopt::{Evaluated, HeldKey, KeyChange, LockCode};
+use crate::coordinator::Coordinator;
 use crate::coordinator::acquire::contest::record_id;
 use crate::coordinator::keeping::repair::{Repairable, complete_or};
 use crate::coordinator::reads::Records;
 use crate::limits::REPAIR_DELAY;
-use crate::lock::{AdoptedRecord, Moment, Revision, SafetyBounds};
-use crate::primary::SingleRound;
+use crate::lock::{
+    AdoptedRecord, InspectTally, KeyState, Moment, NodeSet, Quorum, Reading, Resource, Revision, SafetyBounds,
+};
+use crate::primary::{LockNode, SingleRound, Voters};
 
 /// The grants that a command has found on a minority.
 #[derive(Default)]
@@ -38,42 +46,109 @@ impl Candidates {
     }
 }
 
+/// One such grant in one read.
+struct Candidate {
+    record: AdoptedRecord,
+    left: Duration,
+    effect: Effect,
+    /// Whether it is known not to be an attempt in flight.
+    is_lasting: bool,
+    has_tombstone: bool,
+}
+
+/// What a command would do if this grant were the holder's.
+enum Effect {
+    Refusal(Evaluated),
+    Release(Evaluated),
+    NeedsQuorum,
+}
+
+impl Coordinator {
+    pub(super) fn rescue(self: &Arc<Self>, resource: &Resource, record: &AdoptedRecord) {
+        Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() }.rescue();
+    }
+
+    /// Runs beside a change of a count, which has no time to wait for a silent member before its rescue begins.
+    pub(super) async fn rescue_early(self: &Arc<Self>, code: &LockCode) -> Infallible {
+        let is_silent = |node: &dyn LockNode| node.round_trip().is_none() || node.silent_for() >= REPAIR_DELAY;
+        sleep(REPAIR_DELAY).await;
+        while !self.nodes(self.quorum()).any(|(_, node)| is_silent(node.as_ref())) {
+            sleep(REPAIR_DELAY / 2).await;
+        }
+
+        let has_quorum = |seen: &InspectTally, quorum: Quorum| seen.answered().len() >= quorum.needed();
+        let read = self.read_records(&code.resource, has_quorum, Voters::Sound);
+        let reading = read.answer(|records| Reading::of(&records.inspect, read.quorum, NodeSet::ALL)).await;
+
+        if let Reading::OnMinority(grants) = reading {
+            for (record, _) in grants {
+                let held = HeldKey::by_value(Bytes::copy_from_slice(record.value()), 1);
+                let evaluated = code.evaluate(Some(&held), self.wall_clock_ms());
+                if evaluated.is_ok_and(|it| matches!(it.change, KeyChange::Overwrite(..))) {
+                    self.rescue(&code.resource, &record);
+                }
+            }
+        }
+        pending().await
+    }
+}
+
 impl Execution<'_> {
     /// Takes an inconclusive read. Returns `None` if it shows no such grant, or if waiting has not helped.
     pub(super) async fn try_on_minority(
         &mut self,
         read: &SingleRound<Records>,
-        mut grants: Vec<(AdoptedRecord, Duration)>,
+        grants: Vec<(AdoptedRecord, Duration)>,
     ) -> Option<Tried> {
         let now = self.coordinator.clock.now();
         if grants.is_empty() {
             return None;
         }
 
-        let asked = read.with(|records| records.asked);
-        grants.retain(|(record, _)| self.is_lasting(record, asked));
-        if let Some(tried) = self.answer_without_quorum(&grants, read).await {
+        let mut candidates = Vec::new();
+        for (record, left) in grants {
+            candidates.push(self.examine(record, left, read).await);
+        }
+        if candidates.iter().any(|it| !it.has_tombstone) {
+            candidates.retain(|it| !it.has_tombstone);
+        }
+        if let Some(tried) = self.answer_without_quorum(&candidates, read).await {
             return Some(tried);
         }
 
-        if !self.deadlines.await_rescue(now) {
+        candidates.retain(|it| it.is_lasting);
+        if !self.deadlines.await_rescue(now) || candidates.iter().any(|it| it.has_tombstone) {
             return None;
         }
-        if grants.is_empty() {
+        if candidates.is_empty() {
             sleep(self.backoff.next_delay().min(REPAIR_DELAY / 2)).await;
             return Some(self.check_client().map(|()| None));
         }
 
         self.note_delay();
-        for (record, _) in grants {
-            let coordinator = Arc::clone(self.coordinator);
-            Repairable { coordinator, resource: self.code.resource.clone(), token: record.token() }.rescue();
+        for candidate in candidates.iter().filter(|it| matches!(it.effect, Effect::NeedsQuorum)) {
+            self.coordinator.rescue(&self.code.resource, &candidate.record);
         }
         sleep(REPAIR_DELAY / 2).await;
         Some(self.check_client().map(|()| None))
     }
 
-    /// Whether `record` is known not to be an attempt in flight.
+    async fn examine(&mut self, record: AdoptedRecord, left: Duration, read: &SingleRound<Records>) -> Candidate {
+        let is_lasting = self.is_lasting(&record, read.with(|records| records.asked));
+        let may_answer = self.code.watch.is_none() && self.doubt.is_none() && !record.is_released();
+        let effect = match self.evaluate_on(record.value(), left).filter(|_| may_answer) {
+            Some(evaluated) if evaluated.change == KeyChange::Release => Effect::Release(evaluated),
+            Some(evaluated) if self.is_rivals(&evaluated, &record, left) => Effect::Refusal(evaluated),
+            _ => Effect::NeedsQuorum,
+        };
+
+        let lacking = read.with(|records| KeyState::lacking(&records.inspect, read.quorum, &record));
+        let has_tombstone = is_lasting
+            && !matches!(effect, Effect::Refusal(_))
+            && self.coordinator.has_tombstone(lacking, &self.code.resource, &record.token()).await;
+        Candidate { record, left, effect, is_lasting, has_tombstone }
+    }
+
     fn is_lasting(&mut self, record: &AdoptedRecord, asked: Moment) -> bool {
         let id = record_id(record.as_bytes());
         let seen = &mut self.candidates.seen;
@@ -89,25 +164,28 @@ impl Execution<'_> {
         lasting.contains(id) || self.patience.has_written(record)
     }
 
-    async fn answer_without_quorum(
-        &mut self,
-        grants: &[(AdoptedRecord, Duration)],
-        read: &SingleRound<Records>,
-    ) -> Option<Tried> {
-        if self.code.watch.is_some() || self.doubt.is_some() {
-            return None;
+    /// Any of the `candidates` may be the holder's, so each must allow the reply.
+    async fn answer_without_quorum(&mut self, candidates: &[Candidate], read: &SingleRound<Records>) -> Option<Tried> {
+        let mut refusal = None;
+        let mut releases = Vec::new();
+        for candidate in candidates {
+            match &candidate.effect {
+                Effect::Refusal(evaluated) if candidate.is_lasting => refusal = Some(evaluated.clone()),
+                Effect::Refusal(_) => {}
+                Effect::Release(evaluated) if candidate.is_lasting => releases.push((candidate, evaluated)),
+                Effect::NeedsQuorum if candidate.has_tombstone => refusal = Some(self.result_after_release(candidate)?),
+                Effect::Release(_) | Effect::NeedsQuorum => return None,
+            }
         }
 
-        let mut refusal = None;
-        for (record, left) in grants {
-            let evaluated = self.evaluate_on(record.value(), *left).filter(|_| !record.is_released())?;
-            if evaluated.change == KeyChange::Release {
-                return Some(self.release_minority(record, read, evaluated).await);
+        if let Some(((last, evaluated), others)) = releases.split_last() {
+            for (other, evaluated) in others {
+                match self.release_minority(other, read, (*evaluated).clone()).await {
+                    Ok(Some(_)) => {}
+                    failed => return Some(failed),
+                }
             }
-            if !self.is_rivals(&evaluated, record, *left) {
-                return None;
-            }
-            refusal = Some(evaluated);
+            return Some(self.release_minority(last, read, (*evaluated).clone()).await);
         }
 
         let refusal = refusal?;
@@ -115,9 +193,23 @@ impl Execution<'_> {
         Some(Ok(unchanged(refusal)))
     }
 
+    /// Returns the result beside a grant with a tombstone: a read shows no holder, and a take is refused as by a stranger.
+    /// A renewal has none, since only a holder whose release has lost sends one.
+    fn result_after_release(&self, Candidate { record, left, .. }: &Candidate) -> Option<Evaluated> {
+        if self.code.watch.is_some() || self.doubt.is_some() {
+            return None;
+        }
+
+        let on_free = self.evaluate(None).ok()?;
+        match on_free.change {
+            KeyChange::Nothing => Some(on_free).filter(|_| !self.changes(record.value())),
+            _ => self.evaluate_on(&[record.value(), b"?"].concat(), *left).filter(|it| it.change == KeyChange::Nothing),
+        }
+    }
+
     async fn release_minority(
         &mut self,
-        record: &AdoptedRecord,
+        Candidate { record, left, .. }: &Candidate,
         read: &SingleRound<Records>,
         evaluated: Evaluated,
     ) -> Tried {
@@ -130,7 +222,7 @@ impl Execution<'_> {
         // not asked, since it might apply the release after this try has been given up.
         let coordinator = self.coordinator;
         let resource = &self.code.resource;
-        let released = record.released(record.next_ballot().unwrap_or(record.promised()));
+        let released = record.released_on_minority();
         let answered = read.with(|records| records.inspect.answered());
         let round = coordinator.submit_revision(resource, read.quorum, coordinator.clock.now(), |node| {
             answered.contains(node).then(|| Revision::Replace { found: record.clone(), record: released.clone() })
@@ -142,7 +234,7 @@ impl Execution<'_> {
             return if has_changed { Ok(None) } else { Err(coordinator.explain_round(&round).into()) };
         }
 
-        coordinator.finish_minority_release(resource, &released.token()).await?;
+        coordinator.end_on_minority(&coordinator.ending(resource, record, Some(*left), false)).await?;
         self.conclude(Proposed::Chosen(None), record, Some(evaluated)).await
     }
 

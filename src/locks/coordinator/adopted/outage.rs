@@ -62,7 +62,7 @@ impl Execution<'_> {
 
     /// Returns whether the command has yielded, and so must stop waiting for a quorum.
     pub(super) fn try_yield(&self) -> bool {
-        if self.patience.precedence.is_answered {
+        if self.patience.precedence.is_answered() {
             return false;
         }
 

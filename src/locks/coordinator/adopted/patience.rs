@@ -2,10 +2,10 @@
 //!
 //! A round waits for its quorum for as long as votes count. A command that has had no effect is then retried: a holder's
 //! for as long as its lock can be alive, and any other only through a short stall. The lock may get another holder
-//! meanwhile, so a *delayed* command changes only the grant for which it was meant. A stall of the proxy itself is a
-//! delay too, and so is a wait behind a slow command of the same connection.
+//! meanwhile, so a command ends only a grant that [precedes](Precedence) its arrival.
 
 use std::pin::pin;
+use std::ptr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,14 +13,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
+use super::age::Subject;
 use super::{Execution, LastWrite, Served, Unserved};
 use crate::adopt::{HeldKey, KeyChange, LockCode};
 use crate::coordinator::keeping::extend::Widening;
 use crate::coordinator::reads::Records;
+use crate::coordinator::tombstones::Confirmations;
 use crate::coordinator::{ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME, RECONNECT_MAX, REPAIR_DELAY};
 use crate::lock::{
     AdoptedRecord, Intent, KeyState, Moment, NodeSet, Outlook, Permission, Precedence, ReleaseTally, SafetyBounds,
+    Target,
 };
 use crate::primary::{Count, SingleRound};
 
@@ -41,13 +44,19 @@ impl Answers for ReleaseTally {
     }
 }
 
+impl Answers for Confirmations {
+    fn answered(&self) -> NodeSet {
+        self.0.answered()
+    }
+}
+
 /// What a command needs to know if it is delayed.
 #[derive(Clone)]
 pub(super) struct Patience {
     pub(super) began: Moment,
-    /// Earlier than `began` if the command has waited behind a slow one.
-    arrived: Moment,
     has_read: bool,
+    /// Whether it has waited for the primaries.
+    has_waited: bool,
     pub(super) precedence: Precedence,
     /// The ttl that this proxy last gave the lock.
     ttl: Option<Duration>,
@@ -55,56 +64,53 @@ pub(super) struct Patience {
 
 impl Patience {
     pub(super) fn after_reply(&self) -> Self {
-        let mut after = self.clone();
-        after.precedence.is_delayed = true;
-        after.precedence.is_answered = true;
-        after
+        Self { precedence: self.precedence.clone().after_reply(), ..*self }
     }
 
     /// Whether this proxy has granted or renewed the grant of `record`.
     pub(super) fn has_written(&self, record: &AdoptedRecord) -> bool {
-        self.ttl.is_some() && self.precedence.records().first().is_some_and(|last| last.grant() == record.grant())
+        self.ttl.is_some() && self.precedence.records().next().is_some_and(|last| last.grant() == record.grant())
     }
 }
 
 impl Coordinator {
-    /// Also returns this proxy's last write of the lock, unless that may be a later holder's.
+    /// Also returns this proxy's last write of the lock, if that precedes the command.
     pub(super) async fn begin_command(
         &self,
         code: &LockCode,
         client: &ClientPresence,
     ) -> (Patience, Option<LastWrite>) {
         let began = self.clock.now();
-        let mut last_write = self.adopted.last_writes.find_dated(&code.resource, began);
-        if let Some(arrived) = self.arrival_before_stall(client, began)
-            && client.has_left_by_now().await
-        {
-            last_write.take_if(|(last, _)| last.window.started > arrived);
+        let read_at = code.arrived.unwrap_or(began);
+        let arrived = self.earliest_arrival(client, read_at, began);
+
+        let mut precedence = Precedence::new(arrived, self.prompt_time());
+        let is_abandoned = arrived < read_at && client.has_left_by_now().await;
+        if let Some(resumed) = (arrived < read_at && !is_abandoned).then(|| self.stalls.resumed(began)).flatten() {
+            precedence.note_stall(resumed, read_at);
         }
 
-        let read_at = code.dequeued.into_iter().chain(client.last_input()).fold(began, Moment::min);
-        let stalled_until = Moment::from_micros(client.pipeline.stalled_until.load(Ordering::Relaxed));
-        let is_delayed = stalled_until > read_at.after(self.prompt_time());
-        if is_delayed {
-            // An earlier command of the same pipeline may have written the lock.
-            let wrote_at = Moment::from_micros(client.pipeline.wrote_at.load(Ordering::Relaxed));
-            last_write.take_if(|(_, written)| *written > read_at.max(wrote_at));
-        }
-
-        let last_write = last_write.map(|(last, _)| last);
-        let mut precedence = Precedence::default();
-        precedence.is_delayed = is_delayed;
-        if let Some(last) = &last_write {
-            precedence.note_record(last.record.clone());
-        }
-        let patience = Patience {
-            began,
-            arrived: if is_delayed { read_at } else { began },
-            has_read: false,
-            precedence,
-            ttl: last_write.as_ref().map(|last| last.window.ttl.as_duration()),
+        // This proxy has written nothing during its stall.
+        let cutoff = if is_abandoned { arrived } else { read_at };
+        let precedes = |(last, written): &(LastWrite, Moment)| {
+            last.taken_at.unwrap_or(*written) <= cutoff || ptr::eq(last.client.as_ptr(), client)
         };
-        (patience, last_write)
+        let last_write = self.adopted.last_writes.find_dated(&code.resource, began).filter(precedes).map(|it| it.0);
+        if let Some(last) = &last_write {
+            precedence.note_older(last.record.clone());
+        }
+        let ttl = last_write.as_ref().map(|last| last.window.ttl.as_duration());
+        (Patience { began, has_read: false, has_waited: false, precedence, ttl }, last_write)
+    }
+
+    /// A request that is read just after a stall of this process may be as old as the stall.
+    fn earliest_arrival(&self, client: &ClientPresence, read_at: Moment, now: Moment) -> Moment {
+        let Some(before_stall) = self.stalls.arrival(read_at, now) else { return read_at };
+
+        // The session kept reading during its previous command, so a request that it has read since is newer than that.
+        let [previous, ended] = [&client.pipeline.read_at, &client.pipeline.ended_at]
+            .map(|time| Moment::from_micros(time.load(Ordering::Relaxed)));
+        if ended < read_at { before_stall.max(previous) } else { before_stall }
     }
 
     /// Returns how long a command is retried because of its rivals.
@@ -159,47 +165,54 @@ impl Execution<'_> {
             timeout(REPAIR_DELAY, read.answer(|_| ())).await.is_ok()
         };
 
-        self.note_stall().await;
-        if !self.patience.precedence.is_delayed {
-            for value in read.with(|records| records.inspect.values()) {
-                self.patience.precedence.note_older(value);
-            }
+        if !is_decided && read.with(Answers::answered).len() < read.quorum.needed() {
+            coordinator.await_verdict(&read, self.code.counts().then_some(self.deadlines.for_counts())).await;
+            self.patience.has_waited |= is_slow();
         }
-        if is_decided || read.with(Answers::answered).len() >= read.quorum.needed() {
-            return read;
-        }
-
-        coordinator.await_verdict(&read, self.code.counts().then_some(self.deadlines.for_counts())).await;
-        self.patience.precedence.is_delayed |= is_slow();
+        self.note_replies(&read).await;
 
         // Between replies that are far apart, a repair may have restored one record and another may have expired.
-        if is_slow() && read.with(|records| KeyState::of(&records.inspect, read.quorum)) == Some(KeyState::Free) {
+        let is_free = || read.with(|records| KeyState::of(&records.inspect, read.quorum)) == Some(KeyState::Free);
+        if !is_decided && is_slow() && is_free() {
             return coordinator.read_key(resource).await;
         }
         read
     }
 
-    /// Decides whether the records that a read has just shown may be later than the command.
-    async fn note_stall(&mut self) {
-        let has_stalled = self.coordinator.arrival_before_stall(self.client, self.patience.began).is_some();
-        // If its clock stood still too, the proxy sees a clock step, or only that the first read does not count.
+    async fn note_replies(&mut self, read: &SingleRound<Records>) {
+        // If its clock stood still, the proxy sees no stall, but a clock step, or only that the first read does not count.
         let has_stepped = self.coordinator.set.grant_delay().is_some();
         let is_retry = std::mem::replace(&mut self.patience.has_read, true);
+        if (has_stepped || is_retry) && self.client.has_left_by_now().await {
+            self.patience.precedence.distrust_arrival();
+        }
 
-        if has_stalled || (has_stepped || is_retry) && self.client.has_left_by_now().await {
-            self.patience.precedence.is_delayed |= self.client.has_left_by_now().await || !self.is_recent();
+        let precedence = &mut self.patience.precedence;
+        read.with(|records| records.shown(read.quorum).for_each(|(value, at)| precedence.note_reply(value, at)));
+    }
+
+    /// A command that takes a free key is meant for no earlier grant, so it counts as arriving now.
+    pub(super) fn join_race(&mut self) {
+        if !self.patience.precedence.is_answered() && !self.client.has_left() {
+            let coordinator = self.coordinator;
+            self.patience.precedence = Precedence::new(coordinator.clock.now(), coordinator.prompt_time());
+            self.patience.ttl = None;
         }
     }
 
     /// Records what the connection's later commands need to know of this one.
-    pub(super) fn note_end(&self, served: &Result<Served, Unserved>) {
-        let now = self.coordinator.clock.now();
-        let pipeline = &self.client.pipeline;
-        if now.since(self.patience.began) > self.coordinator.prompt_time() {
-            pipeline.stalled_until.store(now.as_micros(), Ordering::Relaxed);
-        }
+    pub(super) fn note_end(&self, served: &Result<Served, Unserved>, client: &Arc<ClientPresence>) {
+        let read_at = self.code.arrived.unwrap_or(self.patience.began);
+        client.pipeline.read_at.store(read_at.as_micros(), Ordering::Relaxed);
+        client.pipeline.ended_at.store(self.coordinator.clock.now().as_micros(), Ordering::Relaxed);
+
         match served {
-            Ok(Served { lock: Some(_), .. }) => pipeline.wrote_at.store(now.as_micros(), Ordering::Relaxed),
+            Ok(Served { lock: Some(lock), .. }) => {
+                if let Some(record) = AdoptedRecord::of_token(lock.record()) {
+                    let last_writes = &self.coordinator.adopted.last_writes;
+                    last_writes.update(&self.code.resource, &record, |last| last.client = Arc::downgrade(client));
+                }
+            }
             Ok(_) => {}
             Err(_) => self.note_failed_take(),
         }
@@ -213,7 +226,7 @@ impl Execution<'_> {
     }
 
     pub(super) fn note_delay(&mut self) {
-        self.patience.precedence.is_delayed = true;
+        self.patience.has_waited = true;
         self.deadlines.handle_delay(self.coordinator.clock.now(), self.horizon(Outlook::Stall));
     }
 
@@ -228,7 +241,7 @@ impl Execution<'_> {
         let pause = (now.since(self.patience.began) / 4).clamp(ADOPTED_BACKOFF, RECONNECT_MAX);
         // After a stall, a link may have to reconnect before it votes.
         let outlook = match reason.outlook() {
-            Outlook::Outage if self.patience.precedence.is_delayed => Outlook::Stall,
+            Outlook::Outage if self.patience.has_waited => Outlook::Stall,
             outlook => outlook,
         };
         if now.after(pause) >= self.horizon(outlook) || self.try_yield() {
@@ -267,8 +280,7 @@ impl Execution<'_> {
 
     /// Returns for how long the lock that the command is meant for can be alive.
     fn lock_lifetime(&self) -> Duration {
-        let early = self.patience.precedence.records();
-        let is_last_write = early.iter().all(|it| it.grant() == early[0].grant());
+        let is_last_write = self.patience.precedence.records().all(|it| self.patience.has_written(it));
 
         match self.patience.ttl {
             Some(ttl) if is_last_write && self.targets().next().is_some() => ttl,
@@ -278,52 +290,62 @@ impl Execution<'_> {
 
     /// Whether the command may make `change` to the grant of `record`, which must not be a later one than it was meant for.
     pub(super) async fn is_meant_for(&mut self, record: &AdoptedRecord, change: &KeyChange) -> bool {
-        let intent =
-            Intent { releases: *change == KeyChange::Release, names_holder: self.names_holder_of(record, change) };
-        match self.patience.precedence.may_change(record, intent) {
-            Permission::Granted => true,
-            Permission::Refused => false,
-            Permission::IfOlder => self.is_older(record).await,
-        }
-    }
-
-    /// Whether the command compares the value, and that settles it: no earlier grant had that value, or the change cannot harm
-    /// a later one.
-    fn names_holder_of(&self, record: &AdoptedRecord, change: &KeyChange) -> bool {
-        let compares_value = !self.changes(&[record.value(), b"?"].concat());
-        let is_only_match = self.targets().next().is_none() && !self.client.has_left();
-
-        compares_value && (is_only_match || matches!(change, KeyChange::Renew(_)))
-    }
-
-    /// Whether `record` is known to be older than the command.
-    async fn is_older(&mut self, record: &AdoptedRecord) -> bool {
-        // The command may be older than it seems, and its client may have repeated it elsewhere and locked again.
-        if self.client.has_left() {
-            return false;
-        }
+        let margin = Duration::from_millis(self.coordinator.margin_ms());
+        let without_answer = match self.patience.precedence.may_change(record, self.intent(record, change), margin) {
+            Permission::Granted => return true,
+            Permission::Refused => return false,
+            // The command may be older than it seems, and its client may have repeated it elsewhere and locked again.
+            Permission::IfOlder if self.client.has_left() => return false,
+            Permission::IfOlder => false,
+            Permission::UnlessNewer => true,
+        };
 
         self.guard = None;
-        let is_older = Box::pin(self.coordinator.was_written_by(&self.code.resource, record, self.arrival())).await;
+        let is_older = Box::pin(self.ask_writers(record, margin, without_answer)).await.unwrap_or(without_answer);
         if is_older {
-            self.patience.precedence.note_record(record.clone());
+            self.patience.precedence.note_older(record.clone());
         }
         is_older
     }
 
-    /// Whether rivals alone could have delayed the command for as long.
-    fn is_recent(&self) -> bool {
-        self.coordinator.clock.now().since(self.arrival()) <= self.coordinator.contention_time()
+    /// Asks for the age of the version and, if that is a renewal's and leaves a doubt, for that of the grant.
+    async fn ask_writers(&self, record: &AdoptedRecord, margin: Duration, is_optional: bool) -> Option<bool> {
+        let coordinator = self.coordinator;
+        let precedence = &self.patience.precedence;
+        let lock = (&self.code.resource, record);
+
+        // After a stall, either proxy may have to subscribe again.
+        let now = coordinator.clock.now();
+        let is_recent = |resumed: Moment| now.since(resumed) < coordinator.contention_time();
+        let is_calm = !self.patience.has_waited && !coordinator.stalls.resumed(now).is_some_and(is_recent);
+        let brief = margin + REPAIR_DELAY;
+        let patience = if is_optional && is_calm { brief } else { coordinator.contention_time() };
+
+        let answer = coordinator.is_older(lock, Subject::Version, precedence, patience).await;
+        if answer == Some(true) || record.version() == 0 || precedence.is_answered() {
+            return answer;
+        }
+        coordinator.is_older(lock, Subject::Grant, precedence, brief).await
     }
 
-    fn arrival(&self) -> Moment {
-        let arrived = self.patience.arrived;
-        self.coordinator.arrival_before_stall(self.client, arrived).unwrap_or(arrived)
+    fn intent(&self, record: &AdoptedRecord, change: &KeyChange) -> Intent {
+        let compares_value = !self.changes(&[record.value(), b"?"].concat());
+        let enters = || self.evaluate(None).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(..)));
+        let is_only_match = self.targets().all(|known| known.grant() == record.grant());
+        let is_named = compares_value && is_only_match && !self.client.has_left();
+        let target = if is_named { Target::Named } else { Target::Any };
+
+        match change {
+            KeyChange::Release => Intent::Release(target),
+            KeyChange::Renew(_) if compares_value => Intent::Keep,
+            KeyChange::Overwrite(value, _) if compares_value && (value == record.value() || enters()) => Intent::Keep,
+            _ => Intent::Other(target),
+        }
     }
 
     /// Returns the records from before the delay that the command would change.
     pub(super) fn targets(&self) -> impl Iterator<Item = &AdoptedRecord> {
-        self.patience.precedence.records().iter().filter(|record| self.changes(record.value()))
+        self.patience.precedence.records().filter(|record| self.changes(record.value()))
     }
 
     /// Whether the command would change a lock that has this value.

@@ -11,9 +11,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
+use tokio::time::sleep;
 
 use super::Unserved;
 use super::doubt::Unconfirmed;
+use super::ending::Ending;
 use super::expiry::{AdoptedLock, Expiry};
 use super::last_write::{LastWrite, WriteRound};
 use super::patience::Answers;
@@ -27,8 +29,8 @@ use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{Coordinator, NoQuorum, ValidityWindow};
 use crate::limits::{ADOPTED_BACKOFF, DRIFT_MARGIN_MS, REPAIR_PROPOSALS, ROUND_MAX_DURATION};
 use crate::lock::{
-    AdoptedRecord, DeleteReason, GrantState, Holder, InspectVote, KeyState, Moment, NodeId, NodeSet, Quorum,
-    ReleaseTally, ReleaseVerdict, Resource, Revision, Sighting, TakeOverVote, Token, Ttl,
+    AdoptedRecord, GrantState, Holder, InspectVote, KeyState, Moment, NodeId, NodeSet, Quorum, Resource, Revision,
+    Sighting, TakeOverVote, Ttl,
 };
 use crate::primary::{Count, SingleRound, operation, writes};
 
@@ -63,6 +65,11 @@ impl Proposed {
         let refusing: NodeSet = round.quorum.nodes().filter(refuses).collect();
 
         if source.is_in_every_quorum(refusing, record) { Self::Refused(refusing) } else { Self::Lost }
+    }
+
+    /// Takes the result of the deletes that complete the release `record`.
+    pub(super) fn of_release(deleted: Result<(), NoQuorum>, record: AdoptedRecord) -> Self {
+        deleted.map_or_else(|reason| Self::unknown(reason, record, None), |()| Self::Chosen(None))
     }
 
     fn unknown(reason: NoQuorum, record: AdoptedRecord, renewal: Option<(ValidityWindow, Expiry)>) -> Self {
@@ -222,46 +229,47 @@ impl Coordinator {
                 let replaced = self.replace(resource, &found, &record, basis).await;
                 replaced.map_or_else(|reason| Proposed::unknown(reason, record, None), |()| Proposed::Chosen(None))
             }
-            Proposal::Release if state.is_idle() && source.is_everywhere() => {
-                self.delete_promised(resource, latest, ballot, start_by).await
-            }
             Proposal::Release => {
-                let record = latest.released(ballot);
-                match self.accept(resource, &record, |_| unchanged_ttl, basis).await {
-                    Ok(Some(_)) => {
-                        // RLOCK and older proxies take the key for held until the records are gone.
-                        let (_, round) = self.release_round(resource, &record.token()).await;
-                        self.delete_overtaken(resource, &record.token(), round);
-                        Proposed::Chosen(None)
-                    }
-                    Ok(None) => Proposed::Lost,
-                    Err(Unaccepted::Split(_)) => self.finish_release(resource, record).await,
-                    Err(Unaccepted::NoQuorum(_, applied)) if source.is_in_every_quorum(applied, latest) => {
-                        self.finish_release(resource, record).await
-                    }
-                    // A rival has found the release on a quorum, and has deleted the records.
-                    Err(Unaccepted::Voided(_)) if Box::pin(self.has_ended(resource, &record)).await => {
-                        Proposed::Chosen(None)
-                    }
-                    Err(Unaccepted::Voided(reason) | Unaccepted::NoQuorum(reason, _)) => {
-                        Proposed::unknown(reason, record, None)
-                    }
+                let ending = self.ending(resource, latest, state.kept_for(), ballot == 1);
+                if state.is_idle() && source.is_everywhere() {
+                    self.delete_promised(&ending, ballot, start_by).await
+                } else {
+                    Box::pin(self.accept_release(&ending, source, (ballot, unchanged_ttl), basis)).await
                 }
             }
         })
     }
 
+    /// Runs Paxos phase 2 for a release, and then deletes the records.
+    async fn accept_release(
+        self: &Arc<Self>,
+        ending: &Ending<'_>,
+        source: Source<'_>,
+        (ballot, ttl): (u32, Ttl),
+        basis: Basis,
+    ) -> Proposed {
+        let Ending { resource, latest, .. } = *ending;
+        let record = latest.released(ballot);
+        match self.accept(resource, &record, |_| ttl, basis).await {
+            Ok(Some(_)) => Proposed::of_release(self.end_grant(ending).await, record),
+            Ok(None) => Proposed::Lost,
+            Err(Unaccepted::Split(_)) => Proposed::of_release(self.end_on_minority(ending).await, record),
+            Err(Unaccepted::NoQuorum(_, applied)) if source.is_in_every_quorum(applied, latest) => {
+                Proposed::of_release(self.end_on_minority(ending).await, record)
+            }
+            // A rival has found the release on a quorum, and has deleted the records.
+            Err(Unaccepted::Voided(_)) if self.has_ended(resource, &record).await => {
+                Proposed::of_release(self.end_grant(ending).await, record)
+            }
+            Err(Unaccepted::Voided(reason) | Unaccepted::NoQuorum(reason, _)) => {
+                Proposed::unknown(reason, record, None)
+            }
+        }
+    }
+
     async fn has_ended(&self, resource: &Resource, record: &AdoptedRecord) -> bool {
         let read = self.read_key(resource).await;
         read.with(|records| KeyState::rules_out(&records.inspect, read.quorum, record))
-    }
-
-    /// Completes a release that a quorum has promised, but that one of them has failed to accept.
-    async fn finish_release(&self, resource: &Resource, record: AdoptedRecord) -> Proposed {
-        match self.finish_minority_release(resource, &record.token()).await {
-            Ok(()) => Proposed::Chosen(None),
-            Err(reason) => Proposed::unknown(reason, record, None),
-        }
     }
 
     /// Runs Paxos phase 2 for a new value and expiry.
@@ -276,7 +284,9 @@ impl Coordinator {
         match self.accept(resource, &record, |_| expiry.ttl, basis).await {
             Ok(Some(round)) => {
                 let renewed_on = round.with(|votes| votes.applied);
-                let last = LastWrite { record: record.clone(), window, round: WriteRound::Accept(round) };
+                let previous = self.adopted.last_writes.find(resource, window.started);
+                let taken_at = previous.filter(|it| it.record.grant() == record.grant()).and_then(|it| it.taken_at);
+                let last = LastWrite::new(record.clone(), window, WriteRound::Accept(round), taken_at);
                 self.adopted.last_writes.insert(resource, last, window.started);
                 self.finish_renewal(resource, record, renewed_on, (window, expiry)).await
             }
@@ -332,7 +342,7 @@ impl Coordinator {
                 }
             }
             drop(turn);
-            tokio::time::sleep(backoff.next_with_full_jitter(self.entropy.jitter())).await;
+            sleep(backoff.next_with_full_jitter(self.entropy.jitter())).await;
         }
         None
     }
@@ -450,54 +460,6 @@ impl Coordinator {
         }
         self.delete_leftovers(resource, record, sighting);
         Err(self.explain_round(&round))
-    }
-
-    /// Runs Paxos phase 2 for the release of an adopted lock, in one round trip instead of two (accept, then delete): a
-    /// primary accepts the release by deleting its record, if that still has the promise for `ballot`.
-    ///
-    /// This requires that every primary has stored the lock's record. Otherwise a delete that reaches only some
-    /// primaries could make the key look free, until a delayed `SET` of the original acquire completes a quorum again.
-    async fn delete_promised(
-        &self,
-        resource: &Resource,
-        latest: &AdoptedRecord,
-        ballot: u32,
-        give_up: Option<Moment>,
-    ) -> Proposed {
-        let (verdict, round) = self.delete_late(resource, &latest.promising(ballot).token(), give_up).await;
-        if verdict != ReleaseVerdict::Released {
-            if round.with(|votes| is_split(votes.deleted(), votes.answered(), round.quorum)) {
-                return self.finish_release(resource, latest.released(ballot)).await;
-            }
-            self.await_rest(&round, give_up).await;
-            let had_no_effect = round.with(|it| it.deleted().is_empty() && it.answered().len() == round.quorum.total());
-            return if had_no_effect {
-                Proposed::Lost
-            } else {
-                Proposed::unknown(self.explain_round(&round), latest.released(ballot), None)
-            };
-        }
-        // The others may have missed the promise.
-        let deleted = round.with(ReleaseTally::deleted);
-        let others = round.quorum.nodes().filter(|node| !deleted.contains(*node));
-        let lock = (resource, &latest.released(ballot).token());
-        self.submit_releases(others, lock, DeleteReason::Requested, WakeWaiters::No);
-        Proposed::Chosen(None)
-    }
-
-    /// Like `release_round`, but late votes count: an adopted lock's repair relies on ballots, not on prompt releases.
-    async fn delete_late(
-        &self,
-        resource: &Resource,
-        token: &Token,
-        give_up: Option<Moment>,
-    ) -> (ReleaseVerdict, Arc<SingleRound<ReleaseTally>>) {
-        let started = self.clock.now();
-        let round = self.submit_release_within(resource, token, DeleteReason::Requested, self.late_timeout());
-        self.await_verdict(&round, give_up).await;
-        let verdict = round.with(|votes| votes.clone().poll()).unwrap_or(ReleaseVerdict::NoQuorum);
-        self.log_release(resource, token, &round, started, verdict);
-        (verdict, round)
     }
 
     /// Reads the key in the background and, if the lock of `record` was released or withdrawn meanwhile, deletes what is

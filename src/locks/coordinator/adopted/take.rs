@@ -8,6 +8,7 @@
 //! the key with a record that no client can confirm as a grant, checks the watch, and then replaces the reservation by
 //! its own record.
 
+use std::convert::identity;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::adopt::{LockCode, Registration};
 use crate::coordinator::acquire::contest::Rounds;
 use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
-use crate::coordinator::keeping::repair::{Repairable, complete_or};
+use crate::coordinator::deletes::Delete;
+use crate::coordinator::keeping::repair::complete_or;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, Acquired, ClientPresence, Coordinator, NoQuorum, ValidityWindow};
 use crate::limits::{REPAIR_DELAY, RESCUE_TIME};
@@ -331,7 +333,7 @@ impl Coordinator {
                 let is_confirmed = state.is_chosen() || self.confirm_for_repair(resource, &record).await.is_some();
                 return is_confirmed && !state.shows_release() && self.set.grant_delay().is_none();
             }
-            Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() }.rescue();
+            self.rescue(resource, &record);
             sleep(REPAIR_DELAY).await;
         }
         false
@@ -370,8 +372,12 @@ impl Coordinator {
         // A promise changes the record, so a primary that deletes it as it was written has not taken part in a
         // confirmation.
         self.counters.withdrawals_sent.add(may_hold.len() as u64);
-        let release =
-            self.submit_release_within(resource, &attempt.token, DeleteReason::Undelivered, self.late_timeout());
+        let withdrawal = Delete {
+            reason: DeleteReason::Undelivered,
+            timeout: self.late_timeout(),
+            ..self.requested_delete(resource, &attempt.token)
+        };
+        let release = self.submit_delete(NodeSet::ALL, &withdrawal, identity);
         attempt.kept = true;
 
         // The member that has made the attempt time out would delay the request once more.

@@ -17,6 +17,7 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::convert::identity;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,7 +28,7 @@ use tokio::sync::Notify;
 use super::renewals::rate;
 use super::resume::Heir;
 use crate::coordinator::acquire::round::AcquireRound;
-use crate::coordinator::deletes::WakeWaiters;
+use crate::coordinator::deletes::{Delete, WakeWaiters};
 use crate::coordinator::reporting::history::End;
 use crate::coordinator::reporting::holds::Releaser;
 use crate::coordinator::{BoundLockView, Coordinator, NoQuorum};
@@ -640,7 +641,8 @@ impl Coordinator {
             match self.deletable(held) {
                 // Only this kind of release bars a reclaim that is in flight.
                 targets if self.set.has_grace() && !targets.is_empty() => {
-                    self.submit_release(&resource, &token, reason);
+                    let delete = Delete { reason, ..self.requested_delete(&resource, &token) };
+                    self.submit_delete(NodeSet::ALL, &delete, identity);
                 }
                 targets => self.submit_releases(targets.iter(), (&resource, &token), reason, WakeWaiters::Yes),
             }

@@ -344,7 +344,13 @@ impl Repair {
             }
 
             let is_complete = !found.is_obstructed() && found.vacant().without(written).is_empty();
-            if is_complete || found.is_gone() || clock.now() >= give_up {
+            if is_complete || found.is_gone() {
+                break;
+            }
+            if clock.now() >= give_up {
+                if found.held_for().is_some() && !found.occupied().is_empty() {
+                    self.lock.clone().clear_obstruction(found.occupied());
+                }
                 break;
             }
             sleep(REPAIR_DELAY).await;
@@ -452,7 +458,10 @@ impl Repair {
             Some(record) => Some(Box::pin(self.read_latest(&record)).await?),
             None => None,
         };
-        complete_or(&read, |found| found.may_be_held_for().is_some()).await;
+        // The read of the latest record has already waited for the silent members.
+        if latest.is_none() || read.with(RepairTally::may_be_held_for).is_none() {
+            complete_or(&read, |found| found.may_be_held_for().is_some()).await;
+        }
 
         let original = self.original(token.clone(), &read, asked, read.with(RepairTally::may_be_held_for)?);
         let Some((record, until)) = latest else { return Some(original) };

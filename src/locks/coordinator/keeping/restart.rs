@@ -1,8 +1,7 @@
 //! Checks that every held lock is on all members before a primary is restarted.
 //!
 //! It repairs those that are not, since their own proxy may have died, and their next renewal may be minutes away. It also
-//! deletes *strays*: the records of a free lock, as when a delayed `SET` has followed its release. While another member is
-//! down, a stray cannot be told from a race's winner.
+//! deletes [strays](super::strays).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +10,10 @@ use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
 use super::repair::Repairable;
+use super::strays::Suspicion;
 use crate::coordinator::Coordinator;
-use crate::coordinator::deletes::WakeWaiters;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{DeleteReason, Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
+use crate::lock::{Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
 use crate::log::text;
 use crate::primary::Voters;
 use crate::primary::operation::Successor;
@@ -30,8 +29,7 @@ const RESCAN_TIME: Duration = SafetyBounds::ROUND.saturating_mul(3);
 /// A lock that is on some members only.
 struct Uneven {
     lock: Repairable,
-    /// Since when it has been too rare to be held, and in which view.
-    stray_since: Option<(Moment, Quorum)>,
+    suspicion: Option<Suspicion>,
 }
 
 impl Coordinator {
@@ -55,7 +53,7 @@ impl Coordinator {
         let obstacles = primaries.rehearse().await;
         let uneven = |(resource, token)| Uneven {
             lock: Repairable { coordinator: Arc::clone(self), resource, token },
-            stray_since: None,
+            suspicion: None,
         };
         let mut locks: Vec<_> = primaries.uneven_records().into_iter().map(uneven).collect();
         if locks.is_empty() || obstacles.iter().any(|obstacle| obstacle.cause == Cause::FewVotes) {
@@ -70,7 +68,7 @@ impl Coordinator {
             let began = self.clock.now();
             let checks = stream::iter(locks).map(Uneven::check).buffered(CHECKED_LOCKS);
             locks = checks.filter_map(std::future::ready).collect().await;
-            has_awaited_stray |= locks.iter().any(|lock| lock.stray_since.is_some_and(|(since, _)| since < began));
+            has_awaited_stray |= locks.iter().any(|lock| lock.suspicion.is_some_and(|it| it.since < began));
 
             // A stray may be in the way of a repair.
             give_up.get_or_insert(self.clock.now().after(SafetyBounds::ROUND + RESCUE_TIME));
@@ -107,7 +105,7 @@ impl Uneven {
 
         // Anything less than a quorum may be a stray's read during its owner's next grant.
         if found.held_for().is_some() {
-            self.stray_since = None;
+            self.suspicion = None;
             self.lock.clone().repair(found.vacant(), None);
         } else {
             self.lock.clone().rescue();
@@ -115,24 +113,16 @@ impl Uneven {
         Some(self)
     }
 
-    /// A holder's granters keep its record, and every quorum has one of them. So no client relies on a record that a
-    /// quorum lacks after its attempt must have ended.
     async fn check_stray(mut self, found: &RepairTally, quorum: Quorum, asked: Moment) -> Option<Self> {
-        let Repairable { coordinator, resource, token } = &self.lock;
-        self.stray_since.take_if(|(_, view)| *view != quorum);
-        let (since, _) = *self.stray_since.get_or_insert((coordinator.clock.now(), quorum));
-
-        if asked.since(since) <= coordinator.rules.bounds().outlast(SafetyBounds::ROUND) {
+        if !self.lock.has_outlasted_attempts(&mut self.suspicion, quorum, asked) {
             return Some(self);
         }
-
-        let nodes = found.keeping(Duration::ZERO);
-        if found.lacking().len() < quorum.needed() {
-            self.complete_take_over(nodes).await;
-            return Some(self);
+        if self.lock.delete_stray(found, quorum) {
+            return None;
         }
-        coordinator.submit_releases(nodes.iter(), (resource, token), DeleteReason::NoValidityLeft, WakeWaiters::No);
-        None
+
+        self.complete_take_over(found.keeping(Duration::ZERO)).await;
+        Some(self)
     }
 
     /// Replaces the stray if its owner holds the lock with another token. A previous grant may rely on it, so it is not deleted.

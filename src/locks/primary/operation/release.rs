@@ -10,11 +10,15 @@
 use std::sync::Arc;
 
 use super::exchange::{changed_of, is_script_missing};
+use super::repair::{write_guard, write_token};
 use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Operation, Replies, Script, shared};
 use crate::lock::{AdoptedRecord, Moment, ReleaseVote, Resource, Token, Ttl};
 use crate::primary::link::control::{DeleteForm, Dialect};
-use crate::primary::scripts::{RELEASE, RELEASE_ADOPTED, RELEASE_MANY, SHARED_RELEASE, TAKE_OVER};
+use crate::primary::scripts::{
+    RELEASE, RELEASE_ADOPTED, RELEASE_MANY, RELEASE_WITH_TOMBSTONE, SHARED_RELEASE, TAKE_OVER,
+};
 use crate::primary::{NoVoteReason, Ticket};
+use crate::protocol::Answer;
 
 static GROUP: GroupScript = GroupScript::on_records(&RELEASE_MANY, 1);
 
@@ -31,6 +35,8 @@ pub struct Release {
     /// If set, the released token is replaced with this newer token of the same owner, instead of the key being
     /// deleted. Boxed, since most releases have none.
     pub successor: Option<Box<Successor>>,
+    /// If set, the same script writes the grant's tombstone with this ttl.
+    pub tombstone: Option<Ttl>,
     /// The ticket for this primary's vote on the release; `None` if no lock command waits for the result, as when the
     /// release is a retry.
     pub ticket: Option<Ticket<ReleaseVote>>,
@@ -61,6 +67,14 @@ impl Release {
         out.bulk(self.token.as_bytes());
     }
 
+    fn encode_with_tombstone(&self, ttl: Ttl, out: &mut Encoder<'_>) {
+        out.multi_key_script(&RELEASE_WITH_TOMBSTONE, 2, 3);
+        out.key(&self.resource);
+        write_guard(&self.resource, Token::grant_in(self.token.as_bytes()), out);
+        write_token(&self.token, out);
+        out.integer(ttl.as_millis());
+    }
+
     /// Returns the release script for a shared lock, or for an adopted lock whose stored value may have changed since
     /// it was granted. `None` if a plain compare-and-delete suffices.
     fn special_script(&self) -> Option<&'static Script> {
@@ -81,7 +95,7 @@ impl Operation {
 
 impl Exchange for Release {
     fn scripts() -> Vec<&'static Script> {
-        vec![&RELEASE, &RELEASE_ADOPTED, &SHARED_RELEASE]
+        vec![&RELEASE, &RELEASE_ADOPTED, &RELEASE_WITH_TOMBSTONE, &SHARED_RELEASE]
     }
 
     fn resource(&self) -> &Resource {
@@ -96,6 +110,8 @@ impl Exchange for Release {
             out.bulk(self.token.as_bytes());
             out.bulk(successor.token.as_bytes());
             out.integer(successor.ttl.map_or(1, Ttl::as_millis));
+        } else if let Some(ttl) = self.tombstone {
+            self.encode_with_tombstone(ttl, out);
         } else {
             self.encode_delete(out);
         }
@@ -106,7 +122,7 @@ impl Exchange for Release {
 
     fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
         match dialect.delete {
-            _ if self.notice.is_some() || self.successor.is_some() => None,
+            _ if self.notice.is_some() || self.successor.is_some() || self.tombstone.is_some() => None,
             _ if self.token.is_shared() => Some(&shared::RELEASE_GROUP),
             DeleteForm::Script if self.special_script().is_none() => Some(&GROUP),
             DeleteForm::Script | DeleteForm::DelexIfeq | DeleteForm::Delifeq => None,
@@ -138,8 +154,11 @@ impl Exchange for Release {
         if is_script_missing(&reply) {
             return Completion::SendSource;
         }
-        let vote = changed_of(&self.token, &reply, ReleaseVote::Deleted, ReleaseVote::Lacking);
+        let mut vote = changed_of(&self.token, &reply, ReleaseVote::Deleted, ReleaseVote::Lacking);
         let completion = if vote.is_ok() { Completion::Done } else { Completion::Repeat };
+        if reply == Answer::Integer(-1) {
+            vote = Err(NoVoteReason::Other("may have a later version of the lock".into()));
+        }
         if let Some(ticket) = &mut self.ticket {
             replies.cast(ticket, vote);
         }
@@ -164,7 +183,8 @@ impl Exchange for Release {
         // A retry may come at any time, so it must not restart the ttl.
         let successor =
             self.successor.as_ref().map(|next| Box::new(Successor { token: next.token.clone(), ttl: None }));
-        Some(PendingRelease { resource, token, until: self.until, notice: self.notice.clone(), successor })
+        let Self { until, tombstone, .. } = *self;
+        Some(PendingRelease { resource, token, until, notice: self.notice.clone(), successor, tombstone })
     }
 }
 
@@ -178,11 +198,12 @@ pub(crate) struct PendingRelease {
     pub(crate) until: Moment,
     notice: Option<Arc<[u8]>>,
     successor: Option<Box<Successor>>,
+    tombstone: Option<Ttl>,
 }
 
 impl PendingRelease {
     pub(crate) fn into_operation(self) -> Operation {
-        let Self { resource, token, until, notice, successor } = self;
-        Release { resource, token, until, notice, successor, ticket: None }.into()
+        let Self { resource, token, until, notice, successor, tombstone } = self;
+        Release { resource, token, until, notice, successor, tombstone, ticket: None }.into()
     }
 }

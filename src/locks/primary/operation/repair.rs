@@ -23,6 +23,16 @@ pub(super) fn write_guard(resource: &Resource, part: &[u8], out: &mut Encoder<'_
     write_bulk([out.prefix, GUARD_PREFIX, hash.as_bytes()], out.output);
 }
 
+/// Writes a token and its kind.
+pub(super) fn write_token(token: &Token, out: &mut Encoder<'_>) {
+    out.bulk(token.as_bytes());
+    out.bulk(match Token::value_in(token.as_bytes()) {
+        Some(_) => b"adopted",
+        None if token.is_shared() => b"shared",
+        None => b"exclusive",
+    });
+}
+
 /// The operation that runs one step of a repair.
 #[derive(Debug)]
 pub struct Repair {
@@ -48,7 +58,7 @@ impl Repair {
 
     fn encode_arguments(&self, out: &mut Encoder<'_>) {
         let (step, millis) = match self.step {
-            RepairStep::Read => return self.encode_token(out),
+            RepairStep::Read => return write_token(&self.token, out),
             RepairStep::Claim { guard_ms } => ("claim", guard_ms),
             RepairStep::Write { after_guard_ms } => ("write", after_guard_ms),
             RepairStep::Abandon => ("abandon", 0),
@@ -56,18 +66,9 @@ impl Repair {
             RepairStep::Revoke => ("revoke", 0),
         };
         out.bulk(step.as_bytes());
-        self.encode_token(out);
+        write_token(&self.token, out);
         out.bulk(itoa::Buffer::new().format(self.id).as_bytes());
         out.bulk(itoa::Buffer::new().format(millis).as_bytes());
-    }
-
-    fn encode_token(&self, out: &mut Encoder<'_>) {
-        out.bulk(self.token.as_bytes());
-        out.bulk(match Token::value_in(self.token.as_bytes()) {
-            Some(_) => b"adopted",
-            None if self.token.is_shared() => b"shared",
-            None => b"exclusive",
-        });
     }
 }
 

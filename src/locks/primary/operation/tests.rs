@@ -133,7 +133,8 @@ fn take_over(ticket: Ticket<TakeOverVote>) -> Operation {
 
 fn release(ticket: Option<Ticket<ReleaseVote>>) -> Operation {
     let until = Moment::from_micros(9);
-    Release { resource: resource(), token: token("T1"), until, notice: None, successor: None, ticket }.into()
+    Release { resource: resource(), token: token("T1"), until, notice: None, successor: None, tombstone: None, ticket }
+        .into()
 }
 
 fn sent(operation: &Operation, dialect: Dialect, call: ScriptCall) -> String {
@@ -420,6 +421,7 @@ fn notice_is_published_after_its_release() {
     let released = |ticket| {
         Operation::from(Release {
             successor: None,
+            tombstone: None,
             resource: resource(),
             token: token("T1"),
             until,
@@ -450,6 +452,7 @@ fn follow_up_needs_no_cached_script_and_is_never_resent() {
         until,
         notice: None,
         successor,
+        tombstone: None,
         ticket: None,
     });
     assert!(sent(&follow_up, MODERN, ScriptCall::Digest).contains("\r\nEVAL\r\n"));

@@ -83,6 +83,16 @@ impl World {
         sight
     }
 
+    /// Whether a read of this process may have ended without some member's vote, at any time since then.
+    pub(crate) fn may_lack_member(&self, process: usize, since: Ms) -> bool {
+        let process = &self.processes[process];
+        let set = &self.truth.sets[process.settings.set];
+        set.listed.iter().any(|member| {
+            let back_at = process.sight.slow_at[member].max(set.members[member].recovered_at).max(set.listed_at);
+            set.members[member].standing != Standing::Sound || since <= back_at + process.reconnection()
+        })
+    }
+
     pub(crate) fn is_prompt(&self, proxy: Host, host: Host) -> bool {
         self.up.has(host)
             && self.network.path(proxy, host).disturbed_until <= self.now

@@ -16,10 +16,11 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::model::{self, Entry, Outcome, Writes};
-use super::request::{Command, Expiry, Framing, LockValue, Script};
+use super::request::{Command, Expiry, Framing, LockValue, Request, Script};
 use super::{Dialect, Operation, ROUNDING_MS, Spec};
 use crate::Value;
 
@@ -45,6 +46,19 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "no linearization explains {}\n{}", self.operation, self.context)
     }
+}
+
+/// Whether only a held key explains the reply. A grant does not qualify, nor does the 0 of a renewal or a release.
+pub fn shows_holder(spec: &Spec, request: &Request, reply: &Value, during: &Range<Duration>) -> bool {
+    // A `WATCH` and its transaction always need a quorum.
+    if matches!(request.framing, Framing::Watch | Framing::Watched) {
+        return false;
+    }
+
+    let Range { start, end } = *during;
+    let on_free_key =
+        Operation { client: 0, proxy: 0, request: request.clone(), start, end, reply: Some(reply.clone()) };
+    check(spec, &[on_free_key]).is_err()
 }
 
 /// Checks that the operations on one key are linearizable. The key must not have existed before the first of them.

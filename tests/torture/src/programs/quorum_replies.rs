@@ -4,12 +4,10 @@
 //! one. The lock then counts as held, so the outcome of such a command is unknown. The checker itself allows for the
 //! remaining history, a rival that withdraws.
 
-use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use support::Value;
-use support::linearizable::{Connection, Framing, Operation, Request, Response, Spec, TcpConnection, check};
+use support::linearizable::{Connection, Request, Response, Spec, TcpConnection, shows_holder};
 
 use crate::line::Line;
 use crate::oracles::Outages;
@@ -40,19 +38,6 @@ impl QuorumReplies {
         }
     }
 
-    /// Whether only a held key explains the reply. A grant does not qualify, nor does the 0 of a renewal or a release.
-    fn shows_holder(&self, request: &Request, reply: &Value, during: &Range<Duration>) -> bool {
-        // A `WATCH` and its transaction always need a quorum.
-        if matches!(request.framing, Framing::Watch | Framing::Watched) {
-            return false;
-        }
-
-        let Range { start, end } = *during;
-        let on_free_key =
-            Operation { client: 0, proxy: 0, request: request.clone(), start, end, reply: Some(reply.clone()) };
-        check(&self.spec, &[on_free_key]).is_err()
-    }
-
     async fn minority_decisions(&mut self, proxy: usize) -> Option<u64> {
         let info = self.lines[proxy].call(&["INFO", "redlock"]).await.text();
         info.lines().find_map(|line| line.strip_prefix("minority_decisions:")?.parse().ok())
@@ -74,7 +59,7 @@ impl Connection for QuorumReplies {
 
         if let Response::Reply(reply) = &response
             && *reply != Value::ok()
-            && self.shows_holder(request, reply, &during)
+            && shows_holder(&self.spec, request, reply, &during)
             && self.minority_decisions(proxy).await > Some(before)
             && Outages::of(&self.rig, &self.record).may_lack_member(proxy, &during)
         {

@@ -89,6 +89,7 @@ impl Connection {
                     until: Moment::from_micros(1),
                     notice: None,
                     successor: None,
+                    tombstone: None,
                     ticket: Some(self.ticket()),
                 }
                 .into()

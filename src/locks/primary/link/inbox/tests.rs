@@ -74,6 +74,7 @@ fn release(inbox: &Inbox, round: Option<&Arc<Recorder>>) -> Operation {
         until,
         notice: None,
         successor: None,
+        tombstone: None,
         ticket: round.map(Recorder::ticket),
     }
     .into()

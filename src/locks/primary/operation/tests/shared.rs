@@ -23,8 +23,15 @@ fn join_reading_ttl(ticket: Ticket<AcquireVote>) -> Operation {
 #[test]
 fn shared_token_uses_the_shared_lock_scripts() {
     let (until, token) = (Moment::from_micros(9), shared_token());
-    let release =
-        Release { resource: resource(), token: token.clone(), until, notice: None, successor: None, ticket: None };
+    let release = Release {
+        resource: resource(),
+        token: token.clone(),
+        until,
+        notice: None,
+        successor: None,
+        tombstone: None,
+        ticket: None,
+    };
     let extend = Operation::from(Extend { resource: resource(), token, ttl: ttl(), ticket: recorder().1 });
     let release = release.pending_release().expect("a release is kept for a retry").into_operation();
     for dialect in [MODERN, VALKEY, PLAIN] {

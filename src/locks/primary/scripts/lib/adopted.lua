@@ -23,6 +23,10 @@ function adopted.promised(record)
   return adopted.has_ballots(record) and tonumber(record:sub(-7), 16) or 0
 end
 
+function adopted.is_released(record)
+  return adopted.version(record) == 0xFFFFFFF
+end
+
 -- A blocker has promised the highest ballot, so it accepts no proposal.
 function adopted.is_blocker(record)
   return adopted.promised(record) == 0xFFFFFFF

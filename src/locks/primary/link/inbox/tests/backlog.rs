@@ -42,7 +42,16 @@ fn released(name: &'static str) -> Queued {
     let resource = Resource::new(Bytes::from_static(name.as_bytes()), 64).expect("a name");
     let token = Token::new(Bytes::from_static(b"T1")).expect("a token");
     Queued::unawaited(
-        Release { resource, token, until: Moment::from_micros(0), notice: None, successor: None, ticket: None }.into(),
+        Release {
+            resource,
+            token,
+            until: Moment::from_micros(0),
+            notice: None,
+            successor: None,
+            tombstone: None,
+            ticket: None,
+        }
+        .into(),
     )
 }
 

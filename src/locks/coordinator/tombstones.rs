@@ -1,0 +1,112 @@
+//! The evidence of a release, which keeps a rescue from copying a record that the release has missed.
+//!
+//! Only an adopted lock, and a session lock that another proxy renews, are presented again after their release. So only
+//! their deletes write tombstones. Those are collected once every member has confirmed the delete, and expire otherwise.
+
+use std::borrow::Borrow;
+use std::convert::identity;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::Coordinator;
+use super::deletes::{Delete, WakeWaiters};
+use crate::limits::{REPAIR_DELAY, TOMBSTONE_COLLECTION_MICROS, TOMBSTONE_MARGIN};
+use crate::lock::{NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVote, Resource, SafetyBounds, Token, Ttl};
+use crate::primary::operation::{Tombstone, TombstoneStep, TombstoneVote};
+use crate::primary::{Count, SingleRound};
+
+/// The votes on a delete that writes a tombstone, whether or not the member has the record.
+pub(super) struct Confirmations(pub(super) ReleaseTally);
+
+impl Count for Confirmations {
+    type Vote = ReleaseVote;
+
+    fn count(&mut self, node: NodeId, vote: ReleaseVote, quorum: Quorum) -> bool {
+        self.0.handle_vote(node, vote);
+        self.0.answered().len() >= quorum.needed()
+    }
+}
+
+impl Borrow<ReleaseTally> for Confirmations {
+    fn borrow(&self) -> &ReleaseTally {
+        &self.0
+    }
+}
+
+struct AnyTombstone(bool);
+
+impl Count for AnyTombstone {
+    type Vote = TombstoneVote;
+
+    fn count(&mut self, _node: NodeId, vote: TombstoneVote, _quorum: Quorum) -> bool {
+        self.0 |= vote == TombstoneVote::Found;
+        self.0
+    }
+}
+
+impl Coordinator {
+    /// Returns a ttl that outlasts every record of a grant. `left` is their remaining time, if it is the same for all.
+    pub(super) fn tombstone_ttl(&self, left: Option<Duration>) -> Ttl {
+        let life = self.rules.bounds().outlast(left.unwrap_or(self.longest())) + TOMBSTONE_MARGIN;
+        Ttl::clamped(life.as_millis().try_into().unwrap_or(u64::MAX))
+    }
+
+    /// Whether one of these members shows that the grant's release was proposed. It may have lost.
+    pub(super) async fn has_tombstone(&self, nodes: NodeSet, resource: &Resource, token: &Token) -> bool {
+        let round = SingleRound::awaiting(nodes, AnyTombstone(false), self.quorum());
+        for node in nodes.iter() {
+            let step = TombstoneStep::Read(round.ticket(node));
+            let read = Tombstone { resource: resource.clone(), token: token.clone(), step };
+            self.nodes[node.index()].submit(read.into(), self.rules.node_timeout);
+        }
+        round.answer(|found| found.0).await
+    }
+
+    /// Completes a release in the background: sends `delete` to the members that have not `confirmed` the one of `round`,
+    /// and then collects the tombstones.
+    pub(super) fn finish_deletes<C: Count + Borrow<ReleaseTally>>(
+        self: &Arc<Self>,
+        delete: Delete,
+        round: Arc<SingleRound<C>>,
+        confirmed: fn(&ReleaseTally) -> NodeSet,
+    ) {
+        let coordinator = Arc::clone(self);
+        tokio::spawn(self.clock.host(async move {
+            // The last votes are usually on their way.
+            let _ = timeout(REPAIR_DELAY, round.complete()).await;
+            let (mut deleted, mut confirmed) = round.with(|it| ((*it).borrow().deleted(), confirmed((*it).borrow())));
+            let members: NodeSet = round.quorum.nodes().collect();
+
+            if confirmed != members {
+                let delete = Delete { wake: WakeWaiters::No, ..delete.clone() };
+                let follow_up = coordinator.submit_delete(members.without(confirmed), &delete, identity);
+                follow_up.complete().await;
+                deleted = deleted.union(follow_up.with(ReleaseTally::deleted));
+                confirmed = confirmed.union(follow_up.with(ReleaseTally::answered));
+            }
+
+            let repeated = coordinator.repeat_delete(confirmed.without(deleted), &delete).await;
+            if deleted.union(repeated) == members {
+                coordinator.collect_tombstones(&delete, round.quorum).await;
+            }
+        }));
+    }
+
+    /// Every member of `quorum` must have confirmed the delete.
+    async fn collect_tombstones(&self, Delete { resource, token, .. }: &Delete, quorum: Quorum) {
+        // Collections that are due together share one write.
+        let interval = TOMBSTONE_COLLECTION_MICROS;
+        sleep(Duration::from_micros(interval - self.clock.now().as_micros() % interval)).await;
+
+        // In a grace period, a tombstone also bars a reclaim.
+        if quorum != self.quorum() || self.set.has_grace() {
+            return;
+        }
+        for (_, node) in self.nodes(quorum) {
+            let delete = Tombstone { resource: resource.clone(), token: token.clone(), step: TombstoneStep::Delete };
+            node.submit(delete.into(), SafetyBounds::ROUND);
+        }
+    }
+}
