@@ -314,7 +314,8 @@ impl World {
         let leftover = self.ledger.locks[&grant.keys[0]].records.iter().find(is_leftover);
 
         if let Some(leftover) = leftover.filter(|_| needs_repair && self.processes[process].is_serving()) {
-            if self.now < since + UNTIL_CLEARED {
+            // Both reads of a stray must be in one view, which a raise of `max_ttl_ms` or a change of the members ends.
+            if self.now < since.max(self.truth.sets[self.set_of(id)].voided_at) + UNTIL_CLEARED {
                 return;
             }
             let what = format!("a leftover keeps {grant} off {:?}", Hosts::one(leftover.server));
