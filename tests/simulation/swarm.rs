@@ -153,6 +153,12 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
     }
 }
 
+#[test]
+fn requests_at_a_paused_proxy_overtake_nobody_in_a_crowd() {
+    let violations = run(&generate(20_000_532)).verdict.violations;
+    assert!(violations.is_empty(), "{violations:?}");
+}
+
 /// Unlike other failed members, this one still shows its records. Few of the generated worlds have one.
 #[test]
 fn routine_worlds_survive_a_member_that_refuses_writes() {

@@ -20,6 +20,11 @@ impl Arrival {
         Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 
+    #[must_use]
+    pub fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
+    }
+
     /// Returns a time between this one and the clock's next reading.
     #[must_use]
     pub const fn just_after(self) -> Self {

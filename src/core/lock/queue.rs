@@ -12,6 +12,7 @@
 mod access;
 mod exchange;
 mod heartbeat;
+mod lag;
 mod line;
 mod notice;
 mod outsiders;
@@ -135,6 +136,7 @@ struct Waiter<W> {
     rank: Rank,
     /// The request's own arrival time. A retry has that of its owner's previous request in `rank`.
     arrival: Arrival,
+    joined_at: Moment,
     state: State,
     turns: Turns,
     /// Whether an earlier waiter has made null a true reply.
@@ -205,8 +207,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     /// Sets the members' Unix time in microseconds and the round trip to them, as far as they are known.
     pub fn set_members(&mut self, median: Option<u64>, round_trip: Option<Duration>) {
-        self.context.arrivals.tick(median, self.context.now);
+        let reading = self.context.arrivals.tick(median, self.context.now);
         self.context.round_trip = round_trip.unwrap_or(self.context.round_trip);
+        self.correct_lag(reading);
     }
 
     /// Existing waiters are not affected.
@@ -251,9 +254,17 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         self.present += 1;
         self.by_owner.extend(owner.map(|owner| (owner, rank.place())));
 
-        let state = State::Awake;
-        let waiter =
-            Waiter { names, rank, arrival, state, turns, has_met_rival: false, is_owner_served: false, handle };
+        let waiter = Waiter {
+            names,
+            rank,
+            arrival,
+            joined_at: self.context.now,
+            state: State::Awake,
+            turns,
+            has_met_rival: false,
+            is_owner_served: false,
+            handle,
+        };
         self.waiters.insert(rank.id, waiter);
         self.reserve(rank.id);
         Ok(rank.id)
@@ -510,25 +521,34 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             self.served.insert(owner, arrival);
             let sharing = self.of_owner(owner).take_while(|it| it.rank.listed.arrival <= arrival.just_after());
             for (id, own_arrival) in sharing.map(|it| (it.rank.id, it.arrival)).collect::<Vec<_>>() {
-                self.relocate(id, owner, own_arrival);
+                self.relocate(id, own_arrival);
             }
         } else if !self.served.has_used(owner, arrival) {
             let retry = self.of_owner(owner).next().map(|it| it.rank);
             if let Some(retry) = retry {
-                self.relocate(retry.id, owner, retry.listed.arrival.min(arrival));
+                self.relocate(retry.id, retry.listed.arrival.min(arrival));
             }
         }
     }
 
-    fn relocate(&mut self, id: WaiterId, owner: OwnerHash, arrival: Arrival) {
+    /// A waiter that loses its owner's place may have lost it to a grant.
+    fn relocate(&mut self, id: WaiterId, arrival: Arrival) {
+        if let Some(waiter) = self.waiters.get_mut(&id) {
+            waiter.is_owner_served |= arrival > waiter.rank.listed.arrival;
+        }
+        self.move_to(id, arrival);
+    }
+
+    fn move_to(&mut self, id: WaiterId, arrival: Arrival) {
         let Some(waiter) = self.waiters.get_mut(&id).filter(|it| it.rank.listed.arrival != arrival) else { return };
         let before = waiter.rank;
         let names = Arc::clone(&waiter.names);
         waiter.rank.listed.arrival = arrival;
-        waiter.is_owner_served |= arrival > before.listed.arrival;
         waiter.wake(&mut self.woken);
-        self.by_owner.remove(&(owner, before.place()));
-        self.by_owner.insert((owner, waiter.rank.place()));
+        if let Some(owner) = before.listed.owner {
+            self.by_owner.remove(&(owner, before.place()));
+            self.by_owner.insert((owner, waiter.rank.place()));
+        }
 
         self.reserve(id);
         for name in names.iter() {

@@ -42,6 +42,8 @@ pub(super) struct Context {
     pub(super) now: Moment,
     pub(super) round_trip: Duration,
     pub(super) arrivals: ArrivalClock,
+    /// That clock's reading less the local time, at its lowest since the last correction of a lag.
+    pub(super) origin: Arrival,
     /// Counts releases and grants, to tell which of them an attempt may have missed.
     pub(super) events: u64,
     pub(super) is_closed: bool,
@@ -112,9 +114,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     }
 
     pub fn handle_notice(&mut self, resource: &Resource, notice: &QueueNotice) {
-        let Context { arrivals, senders, now, .. } = &mut self.context;
-        arrivals.observe(notice.listing.time, *now);
+        self.observe(notice.listing.time);
 
+        let Context { senders, now, .. } = &mut self.context;
         let [lock, semaphore] = Name::both(resource);
         if let Some(sequence) = notice.sequence {
             senders.handle_notice(notice.listing.sender, sequence, notice.listing.time, *now);
@@ -128,8 +130,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     }
 
     pub fn handle_heartbeat(&mut self, sender: u64, beat: Heartbeat) {
-        let Context { arrivals, senders, chores, now, .. } = &mut self.context;
-        arrivals.observe(beat.time, *now);
+        self.observe(beat.time);
+
+        let Context { senders, chores, now, .. } = &mut self.context;
         if senders.handle_heartbeat(sender, beat, *now) {
             chores.push(Chore::AskToResend(sender));
         }
@@ -211,13 +214,18 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         self.context.subscribed.remove(node);
     }
 
+    fn observe(&mut self, time: Arrival) {
+        let reading = self.context.arrivals.observe(time, self.context.now);
+        self.correct_lag(reading);
+    }
+
     /// A retry loses the place that it has taken from the listing of a proxy that is passed over.
     fn requeue_stranded(&mut self, name: &Name) {
         let Some(roster) = self.lines.get(name).and_then(|line| line.roster()) else { return };
         for (owner, arrival) in roster.stranded(self.context.now).collect::<Vec<_>>() {
             let retries = self.of_owner(owner).filter(|it| it.rank.listed.arrival == arrival.just_after());
             for (id, own_arrival) in retries.map(|it| (it.rank.id, it.arrival)).collect::<Vec<_>>() {
-                self.relocate(id, owner, own_arrival);
+                self.relocate(id, own_arrival);
             }
         }
     }
@@ -302,6 +310,7 @@ impl Context {
             now: Moment::from_micros(0),
             round_trip: Duration::ZERO,
             arrivals: ArrivalClock::default(),
+            origin: Arrival(0),
             events: 0,
             is_closed: false,
             sender,

@@ -200,3 +200,26 @@ proptest! {
         prop_assert_eq!((queues.waiters(), queues.awaited(), queues.poll_timeout()), (0, 0, Moment::END));
     }
 }
+
+#[test]
+fn a_waiter_that_joins_before_its_proxy_has_caught_up_overtakes_nobody() {
+    const START: u64 = 1_000_000_000;
+    for (age_ms, is_behind) in [(0, true), (2_000, false)] {
+        let [mut paused, mut other] = [queues(0), queues(1)];
+        paused.set_members(Some(START), None);
+        let waiter = paused.join(&[key(0)], Access::Exclusive, None, 0).expect("room");
+        let own = paused.rank(waiter).expect("it waits").listed.arrival;
+        paused.set_time(Moment::from_micros(age_ms * 1_000));
+
+        // The other proxy's waiter has joined 5 s later by the members' clocks, and 100 ms before its notice.
+        other.set_members(Some(START + 5_000_000), None);
+        let rival = other.join(&[key(0)], Access::Exclusive, None, 0).expect("room");
+        let later = other.rank(rival).expect("it waits").listed.arrival;
+        for step in 1..=510 {
+            let time = own.after(Duration::from_millis(10 * step));
+            paused.handle_heartbeat(1, Heartbeat { sequence: step, time, resent_at: Arrival(0) });
+        }
+
+        assert_eq!(paused.rank(waiter).expect("it waits").listed.arrival > later, is_behind, "{age_ms} ms");
+    }
+}
