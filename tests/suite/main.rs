@@ -4,6 +4,7 @@ mod admin;
 mod adopt;
 mod architecture;
 mod auth;
+mod balancer;
 mod ci;
 mod cli;
 mod cluster;
