@@ -65,6 +65,14 @@ groups:
           summary: "Two servers answer for primary {{ $labels.primary }}; {{ $labels.instance }} reached the older one"
           description: "Locks are safe. Make the address lead to the same server for all proxies, and stop the other."
 
+      - alert: RedlockProxySentinelDown
+        expr: rate(redlock_proxy_sentinel_errors_total[2m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A sentinel does not answer {{ $labels.instance }}"
+          description: "The proxy's log names it. Repair it before another one fails."
+
       - alert: RedlockProxyNoQuorum
         expr: |
           rate(redlock_proxy_rlock_noquorum_total[5m]) + rate(redlock_proxy_rmlock_noquorum_total[5m])
@@ -106,6 +114,32 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients of {{ $labels.instance }} have lost locks that they were still using"
+
+      # docs/existing-locks.md#warnings explains each counter. Remove `overwritten` if your holders change their value.
+      - alert: RedlockProxyAdoptedLocksUnsafe
+        expr: |
+          increase(redlock_proxy_adopted_ended_unreleased_total[10m]) > 0
+            or increase(redlock_proxy_adopted_overwritten_total[10m]) > 0
+            or increase(redlock_proxy_adopted_on_upstream_total[10m]) > 0
+            or increase(redlock_proxy_unadopted_scripts_total[10m]) > 0
+            or redlock_proxy_adopt_differing_proxies > 0
+            or redlock_proxy_upstream_cluster_mode > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "An adopted lock may have two holders, as {{ $labels.instance }} has found"
+          description: "The proxy's log names the lock or the pattern, and the remedy."
+
+      # Lock libraries do not retry an error, so each one may have cost a lock or left one taken.
+      - alert: RedlockProxyAdoptedLocksFail
+        expr: |
+          increase(redlock_proxy_adopted_noquorum_total[10m]) > 0
+            or increase(redlock_proxy_adopted_renewals_undecided_total[10m]) > 0
+            or increase(redlock_proxy_adopted_refused_total[10m]) > 0
+            or increase(redlock_proxy_adopted_writes_failed_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Commands on adopted locks have failed at {{ $labels.instance }}"
+          description: "Holders may have lost their locks. The counters in INFO redlock show the cause."
 
       # The next three rules need `metrics.lock_patterns`. A lock released through another proxy looks expired to
       # the proxy that granted it, and is an unmatched release on the other, so the sums cover all proxies.

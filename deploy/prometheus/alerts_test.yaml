@@ -37,6 +37,18 @@ tests:
       - {series: 'redlock_proxy_session_lost_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_session_renewals_late_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_rextend_lost_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_adopted_ended_unreleased_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_adopted_overwritten_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_adopted_on_upstream_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_unadopted_scripts_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_adopted_noquorum_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_adopted_renewals_undecided_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_adopted_refused_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_adopted_writes_failed_total{instance="a"}', values: 3x60}
+      - {series: 'redlock_proxy_adopt_differing_proxies{instance="a"}', values: 0x60}
+      - {series: 'redlock_proxy_upstream_cluster_mode{instance="a"}', values: 0x60}
+      # A restart of a sentinel.
+      - {series: 'redlock_proxy_sentinel_errors_total{instance="a"}', values: 0x10 30 60 90x48}
       # A restart of a primary in the middle.
       - {series: 'redlock_proxy_quarantines_total{instance="a"}', values: 3x20 4x40}
       - {series: 'redlock_proxy_incarnation_changes_total{instance="a"}', values: 0x20 1x40}
@@ -93,6 +105,18 @@ tests:
       - {series: 'redlock_proxy_clients_closed_output_limit_total{instance="a"}', values: 9x60}
       - {series: 'redlock_proxy_upstream_state{instance="a",state="down"}', values: 1x60}
       - {series: 'redlock_proxy_upstream_state{instance="b",state="replica"}', values: 1x60}
+      - {series: 'redlock_proxy_sentinel_errors_total{instance="a"}', values: 0+30x60}
+      # Each of these alone is enough.
+      - {series: 'redlock_proxy_adopted_ended_unreleased_total{instance="a"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_adopted_overwritten_total{instance="b"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_adopted_on_upstream_total{instance="c"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_unadopted_scripts_total{instance="d"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_adopted_noquorum_total{instance="a"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_adopted_renewals_undecided_total{instance="b"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_adopted_refused_total{instance="c"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_adopted_writes_failed_total{instance="d"}', values: 3x35 4x25}
+      - {series: 'redlock_proxy_adopt_differing_proxies{instance="e"}', values: 0x35 1x25}
+      - {series: 'redlock_proxy_upstream_cluster_mode{instance="f"}', values: 0x35 1x25}
     alert_rule_test:
       - alertname: RedlockProxySlow
         eval_time: 20m
@@ -107,6 +131,8 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 20m
         exp_samples:
+          - {labels: '{alertname="RedlockProxyAdoptedLocksFail"}', value: 4}
+          - {labels: '{alertname="RedlockProxyAdoptedLocksUnsafe"}', value: 6}
           - {labels: '{alertname="RedlockProxyBusy"}', value: 1}
           - {labels: '{alertname="RedlockProxyCertificateExpires"}', value: 1}
           - {labels: '{alertname="RedlockProxyDown"}', value: 1}
@@ -124,6 +150,7 @@ tests:
           - {labels: '{alertname="RedlockProxyReleasesPending"}', value: 1}
           - {labels: '{alertname="RedlockProxyRenewalsLate"}', value: 1}
           - {labels: '{alertname="RedlockProxyRestartUnsafe"}', value: 1}
+          - {labels: '{alertname="RedlockProxySentinelDown"}', value: 1}
           - {labels: '{alertname="RedlockProxySlow"}', value: 1}
           - {labels: '{alertname="RedlockProxyUpstreamDown"}', value: 1}
           - {labels: '{alertname="RedlockProxyUpstreamReadOnly"}', value: 1}

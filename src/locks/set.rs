@@ -12,6 +12,7 @@ mod view;
 mod waits;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -113,6 +114,8 @@ pub struct PrimarySnapshot {
     pub is_in_grace: bool,
     /// Whether a restart would be trusted; `None` without `trust_disk`.
     pub disk: Option<DiskTrust>,
+    /// Whether a silent replica may block its writes for long, as of the last `RPRIMARIES CHECK`.
+    pub may_block: bool,
     /// Whether its replies count, even if it refuses writes.
     pub is_readable: bool,
     /// The most recent error on the connection to this primary, if any.
@@ -342,6 +345,7 @@ fn settings(
         logged: Arc::default(),
         write_refusal: Arc::default(),
         durability: Arc::default(),
+        may_block: Arc::default(),
     };
     config.quorum.nodes().zip(&config.primaries).map(of_primary).collect()
 }
@@ -442,6 +446,7 @@ impl Primary {
             refill: self.refill_status().filter(|_| state == PrimaryState::Quarantined),
             is_in_grace: self.grace().is_some(),
             disk: self.sealer.as_ref().and_then(|sealer| sealer.trust()),
+            may_block: self.settings.may_block.load(Ordering::Relaxed),
             is_readable: self.state() == PrimaryState::Up,
             last_error: refusal.map(|(reason, _)| LastError::Note(reason)).or_else(|| shown.last_error()),
             max_ttl: self

@@ -229,6 +229,8 @@ counters! {
     Counter refills,
     /// Times that a reconnect to a primary reached a different server process.
     Counter incarnation_changes,
+    /// Queries to a sentinel that failed, for a primary or for the upstream.
+    Counter sentinel_errors,
     /// Connections opened to the upstream.
     Counter relay_connections,
     /// Failures to open a connection to the upstream.

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use redlock_resp::{Answer, info_field};
@@ -116,6 +116,28 @@ impl Client {
                 subscribe(conversation, &sentinel.address, service, announced).await;
             }
             sleep(SENTINEL_INTERVAL).await;
+        }
+    }
+}
+
+/// Logs each sentinel that begins or ceases to fail. The others hide its failure, until one more fails.
+#[derive(Debug, Default)]
+pub struct FailureLog(Mutex<Vec<Address>>);
+
+impl FailureLog {
+    /// Takes the outcome of a query.
+    pub fn note(&self, sentinel: &Address, service: &str, error: Option<&Error>) {
+        let mut failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match (error, failing.contains(sentinel)) {
+            (Some(error), false) => {
+                tracing::warn!(target: LOG_TARGET, service, %error, "a sentinel does not report the master");
+                failing.push(sentinel.clone());
+            }
+            (None, true) => {
+                tracing::info!(target: LOG_TARGET, service, address = %sentinel, "the sentinel reports the master again");
+                failing.retain(|address| address != sentinel);
+            }
+            _ => {}
         }
     }
 }

@@ -373,11 +373,12 @@ pub fn plain_hint(error: &io::Error) -> Option<&'static str> {
     (is_closed || is_alert).then_some(PLAIN_HINT)
 }
 
-/// Adds advice to the error of a handshake that the server has ended without an alert, as Dragonfly does without TLS.
+/// Adds the causes to the error of a handshake that the server has ended without an alert, as Redis does at
+/// its limit of clients, and Dragonfly without TLS.
 pub(crate) fn explain_close(error: io::Error) -> io::Error {
     match error.kind() {
         kind @ (io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) => {
-            io::Error::new(kind, "it closed the connection in the handshake: if it does not use TLS, write redis://")
+            io::Error::new(kind, "it closed the connection in the handshake: it is at maxclients, or does not use TLS")
         }
         _ => error,
     }

@@ -32,6 +32,12 @@ pub const ADOPTED_NAMES: u64 = 4_096;
 pub const ADOPTED_LOOKUPS: usize = 100;
 /// Maximum number of other proxies whose patterns are known, and of their messages that are queued.
 pub const PEERS: usize = 4_096;
+
+/// How many locks the plan of `RPRIMARIES BEGIN` names.
+pub const PLAN_LISTED_LOCKS: usize = 10;
+
+/// For how long that plan looks for them.
+pub const PLAN_LISTING_TIME: Duration = Duration::from_secs(2);
 /// Interval at which a proxy repeats its patterns. It is forgotten after three.
 pub const PEER_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a proxy waits for its primaries, when it is asked whether a pending pattern can be switched.

@@ -52,6 +52,7 @@ use crate::limits::{
     LEFTOVER_BYTES, SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
 };
 use crate::lock::Resource;
+use crate::net::sentinel::FailureLog;
 use crate::protocol::Answer;
 
 /// Why ordinary commands would get `NOAUTH`.
@@ -102,6 +103,7 @@ pub struct Upstreams {
     /// Whether keys are adopted, `AUTH` is relayed, and the proxy has not yet warned of that.
     relays_holders_passwords: AtomicBool,
     own_addresses: OnceLock<Vec<Address>>,
+    sentinel_failures: FailureLog,
     counters: Arc<Counters>,
 }
 
@@ -133,6 +135,7 @@ impl Upstreams {
             hang_check: (config.adopt.is_some() && config.upstream_down == UpstreamDown::Ping).then(HangCheck::default),
             relays_holders_passwords: (config.adopt.is_some() && !config.answers_auth()).into(),
             own_addresses: OnceLock::new(),
+            sentinel_failures: FailureLog::default(),
             cluster_check: config.adopt.clone().map(|adopt| ClusterCheck::new(adopt, Arc::clone(counters))),
             counters: Arc::clone(counters),
         })

@@ -151,6 +151,7 @@ impl Server {
             tasks.spawn(Arc::clone(upstreams).run_health_checks(drain.clone()));
         }
         let _adoption = start_adoption(&service);
+        renewals.spawn(Arc::clone(&service.objections).run(Arc::clone(&primaries)));
         let services = Services::new(&service, replicas);
         for bound in listeners {
             tasks.spawn(session::accept_loop(services.at(&bound), bound.listener, bound.configured.tls));

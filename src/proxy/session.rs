@@ -21,6 +21,8 @@ mod lock_commands;
 mod mode;
 mod reply_queue;
 mod in_order;
+mod listing;
+mod objections;
 mod operators;
 mod service;
 mod session_locks;

@@ -280,3 +280,25 @@ async fn operators_and_scripts_are_served_in_a_grace_period() {
         "{unknown:?}"
     );
 }
+
+#[tokio::test]
+async fn the_locks_of_a_surviving_primary_are_listed_and_named_in_the_plan() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(&fleet)).await;
+    take(&proxy, "plain", &["OWNER", "host-1"]).await;
+    take(&proxy, "readers", &["SHARED"]).await;
+    take(&proxy, "permits", &["PERMITS", "3"]).await;
+    fleet[2].command(&["SET", "cached", "page", "EX", "60"]).await;
+
+    lose(&mut fleet, 2).await;
+    eventually(async || proxy.info("set_wait").await.is_some(), "the set's wait").await;
+
+    let listed = proxy.command(&["RLOCKS"]).await;
+    let mut names: Vec<_> = listed.items().iter().map(|lock| lock.field("key").expect("a key").text()).collect();
+    names.sort_unstable();
+    assert_eq!(names, ["permits", "plain", "readers"]);
+    assert!(listed.items().iter().all(|lock| lock.field("incomplete").is_some()), "{listed:?}");
+
+    let plan = proxy.command(&["RPRIMARIES", "BEGIN", "NOW"]).await.items()[1].text();
+    assert!(plan.contains("incomplete") && plan.ends_with(": permits, plain, readers"), "{plan}");
+}

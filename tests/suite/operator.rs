@@ -3,6 +3,7 @@
 mod advice;
 mod messages;
 mod procedures;
+mod proxies;
 mod workload;
 
 use support::{Proxy, Server, ServerOptions, run_program};

@@ -170,6 +170,15 @@ impl InspectTally {
         values.iter().map(|value| (value.clone(), self.held_by(value).flatten().max())).collect()
     }
 
+    /// Returns the unreleased records that any primary has, with their longest remaining time.
+    pub fn on_any_primary(&self) -> Vec<(Bytes, Duration)> {
+        let mut values = self.values();
+        values.retain(|value| !AdoptedRecord::marks_release(value));
+        values.sort_unstable();
+        values.dedup();
+        values.iter().filter_map(|value| Some((value.clone(), self.held_by(value).flatten().max()?))).collect()
+    }
+
     fn held_or_blocked(&self, value: &[u8]) -> usize {
         self.values().iter().filter(|other| *other == value || AdoptedRecord::blocks_for(other, value)).count()
     }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 
 use super::reads::IsEnough;
 use super::{ClientPresence, Coordinator};
-use crate::lock::{Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, Readers, Resource, Token};
+use crate::lock::{Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, Quorum, Readers, Resource, Token};
 use crate::primary::Voters;
+use crate::set::refill::is_proxy_token;
 
 /// The state of one lock according to the primaries.
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub struct Inspection {
     pub inspect: InspectTally,
     /// The primaries' addresses, in the order of configuration.
     pub addresses: Vec<(NodeId, String)>,
-    /// Whether it rests on primaries in their grace period, which lack the locks that are not yet reclaimed.
+    /// Whether it rests on primaries that may have lost locks.
     pub is_incomplete: bool,
 }
 
@@ -69,9 +70,13 @@ impl Coordinator {
         if self.set.has_grace() && self.set.wait().is_some() { Voters::SoundOrInGrace } else { Voters::Sound }
     }
 
-    /// Like [`holders_of`](Self::holders_of), but the result may be [incomplete](Inspection::is_incomplete).
+    /// Like [`holders_of`](Self::holders_of). While the set waits, any member's record may be a holder's, and the result
+    /// is [incomplete](Inspection::is_incomplete).
     pub async fn known_holders_of(&self, resource: &Resource) -> Inspection {
-        self.inspect_record(resource, |seen, _| seen.is_settled(), self.shown_voters()).await
+        if self.set.wait().is_none() {
+            return self.holders_of(resource).await;
+        }
+        self.inspect_record(resource, |seen, _| seen.is_complete(), Voters::All).await
     }
 
     /// Returns the holders of the lock `resource`, ignoring any semaphore permits under that name. Does not wait for
@@ -98,18 +103,25 @@ impl Coordinator {
             let holders = readers.longest.into_iter().map(|(token, left)| holder(token, Some(left))).collect();
             (LockMode::Shared, holders, readers.count)
         } else {
-            let blocked = inspect.blocked();
-            let count = blocked.len();
-            (LockMode::Exclusive, blocked.into_iter().map(|(token, left)| holder(token, left)).collect(), count)
+            let records = if voters == Voters::All { surviving_records(&inspect) } else { inspect.blocked() };
+            let count = records.len();
+            (LockMode::Exclusive, records.into_iter().map(|(token, left)| holder(token, left)).collect(), count)
         };
         let state = if holders.is_empty() { inspect.state() } else { LockState::Held };
         let mode = Some(mode).filter(|_| state == LockState::Held);
-        Inspection { state, mode, holders, count, inspect, addresses, is_incomplete: voters == Voters::SoundOrInGrace }
+        Inspection { state, mode, holders, count, inspect, addresses, is_incomplete: voters != Voters::Sound }
     }
 
     /// Returns the holders of a shared lock.
     async fn readers(&self, resource: &Resource, voters: Voters) -> Readers {
         let (lists, quorum) = self.reader_lists(resource, voters).await;
-        Readers::of(&lists, quorum)
+        let any_member = Quorum::majority(1).filter(|_| voters == Voters::All);
+        Readers::of(&lists, any_member.unwrap_or(quorum))
     }
+}
+
+/// Without a quorum, only its form tells a record from an application's data.
+fn surviving_records(inspect: &InspectTally) -> Vec<(Bytes, Option<Duration>)> {
+    let records = inspect.on_any_primary().into_iter().filter(|(value, _)| is_proxy_token(value));
+    records.map(|(value, left)| (value, Some(left))).collect()
 }

@@ -22,7 +22,7 @@ impl Coordinator {
         self.publish(NoticeKind::Broken, &resource.client_name());
     }
 
-    /// Sends the other proxies a message about adoption. Each gets it once from every primary, or not at all.
+    /// Sends the other proxies a message about adoption or a restart. Each gets it once from every primary, or not at all.
     pub fn tell_proxies(&self, message: Bytes) {
         self.publish_unnamed(NoticeKind::Adoption(message));
     }

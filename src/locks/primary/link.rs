@@ -28,6 +28,7 @@ pub(crate) mod window;
 pub(crate) mod wire;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -168,6 +169,7 @@ pub(crate) struct Settings {
     pub(crate) logged: Arc<Logged>,
     pub(crate) write_refusal: Arc<WriteRefusal>,
     pub(crate) durability: Arc<Durability>,
+    pub(crate) may_block: Arc<AtomicBool>,
 }
 
 impl Settings {

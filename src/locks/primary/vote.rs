@@ -163,9 +163,9 @@ pub trait Ballot<V>: Send + Sync {
     fn generation(&self) -> Option<u32> {
         None
     }
-    /// Returns whether the reply of a primary in its grace period counts.
-    fn accepts_grace(&self) -> bool {
-        false
+    /// Returns whose replies count.
+    fn voters(&self) -> Voters {
+        Voters::Sound
     }
     /// Returns whether this round grants something, such as a lock, and was started more than [`ROUND_MAX_DURATION`]
     /// ago. If so, further votes must not count: a primary that voted early may since have lost its data and been
@@ -212,8 +212,8 @@ impl<V: Vote> Ticket<V> {
         self.ballot.is_decided()
     }
 
-    pub(crate) fn accepts_grace(&self) -> bool {
-        self.ballot.accepts_grace()
+    pub(crate) fn voters(&self) -> Voters {
+        self.ballot.voters()
     }
 
     /// Reports the remaining ttl of the lock that blocked this acquire; `None` if it never expires or is unknown. Must
@@ -312,10 +312,23 @@ pub(crate) trait Count: Send + 'static {
 
 /// The primaries whose replies count in a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Voters {
+pub enum Voters {
     Sound,
     /// For a read that is only shown: those in their grace period lack the locks that are not yet reclaimed.
     SoundOrInGrace,
+    /// Likewise, with the quarantined ones, which may still have old records.
+    All,
+}
+
+impl Voters {
+    /// Whether they include a primary that has no vote for this reason.
+    pub(crate) fn include(self, reason: &NoVoteReason) -> bool {
+        match reason {
+            NoVoteReason::InGrace(..) => self != Self::Sound,
+            NoVoteReason::Quarantined(..) => self == Self::All,
+            _ => false,
+        }
+    }
 }
 
 /// A single-stage round: one request goes to the primaries, and their votes are counted as they arrive. All rounds are
@@ -384,8 +397,8 @@ impl<C: Count> Ballot<C::Vote> for SingleRound<C> {
         Some(self.quorum.generation())
     }
 
-    fn accepts_grace(&self) -> bool {
-        self.with(C::voters) == Voters::SoundOrInGrace
+    fn voters(&self) -> Voters {
+        self.with(C::voters)
     }
 
     fn is_overdue(&self) -> bool {

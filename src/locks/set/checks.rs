@@ -3,3 +3,4 @@
 pub(super) mod durability;
 pub mod health;
 pub(super) mod rehearsal;
+mod replicas;

@@ -214,8 +214,13 @@ pub struct PrimariesArgs {
 }
 
 /// The obstacles to a restart that an operator may accept.
-pub(super) const ACCEPTABLE: [&str; 4] =
-    [Cause::SharedHost.name(), Cause::NoRefill.name(), Cause::NoSync.name(), Cause::Unrepaired.name()];
+pub(super) const ACCEPTABLE: [&str; 5] = [
+    Cause::SharedHost.name(),
+    Cause::NoRefill.name(),
+    Cause::NoSync.name(),
+    Cause::Unrepaired.name(),
+    Cause::OtherProxy.name(),
+];
 
 /// The subcommands of `primaries`.
 #[derive(Debug, Subcommand)]

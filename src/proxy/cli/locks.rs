@@ -58,7 +58,7 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     let count = lines.len();
     let noun = if count == 1 { "lock" } else { "locks" };
     let more = if locks.iter().any(|lock| lock.number("incomplete").is_some()) {
-        " The list is incomplete: after a data loss, it lacks the locks that have not been reclaimed."
+        " The list is incomplete: the set may have lost data, and this is what any member still has."
     } else if count < max {
         ""
     } else {

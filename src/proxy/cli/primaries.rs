@@ -111,8 +111,10 @@ fn report(address: &Address, found: io::Result<Set>, accepted: &[String], is_hea
         }
     };
     print(&format!("{set}\n"));
-    for ListedPrimary { address, disk, .. } in set.primaries.iter().filter(|primary| !primary.disk.is_empty()) {
-        print(&format!("{address}: {disk}.\n"));
+    for ListedPrimary { address, notes, .. } in &set.primaries {
+        for note in notes {
+            print(&format!("{address}: {note}.\n"));
+        }
     }
     if set.is_new {
         print(&format!("A new set waits, as expected. If no lock is held, end the wait with `{BEGIN_NOW}`.\n"));
@@ -154,8 +156,8 @@ struct ListedPrimary {
     why: String,
     /// The refill's progress, as text. Empty if none is running.
     refill: String,
-    /// Whether a restart would be trusted, as text. Empty without `trust_disk`.
-    disk: String,
+    /// Whether a restart would be trusted, and any warning.
+    notes: Vec<String>,
 }
 
 /// The primaries that a proxy reports, and the size of their quorum.
@@ -211,7 +213,7 @@ impl ListedPrimary {
             quarantine,
             why,
             refill: text(b"refill"),
-            disk: text(b"disk"),
+            notes: [text(b"disk"), text(b"warning")].into_iter().filter(|note| !note.is_empty()).collect(),
         })
     }
 }

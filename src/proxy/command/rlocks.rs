@@ -42,7 +42,7 @@ pub struct HeldLock {
     pub waiters: usize,
     /// With `DETAILS`, the number of waiters at all proxies, as far as their notices show.
     pub all_waiters: Option<usize>,
-    /// Whether the list may lack locks, because of a grace period.
+    /// Whether the list may lack locks, because the set may have lost data.
     pub is_incomplete: bool,
     /// The fields that `DETAILS` adds.
     pub details: Option<GrantDetails>,

@@ -16,6 +16,9 @@ use crate::primary::PrimarySnapshot;
 use crate::primary::members::SetWait;
 use crate::protocol::Reply;
 
+const MAY_BLOCK: &str = "if a replica falls silent, this Dragonfly blocks all locks for its replication_timeout; \
+                         remove its replicas, or make sure of --replication_timeout=300";
+
 /// `INFO [section …]`: returns the named sections in a fixed order, or all if none is named. Unknown names are ignored.
 pub(super) fn info(names: &[Bytes], view: &ServerView<'_>) -> Reply {
     let is_requested = |name: &str| names.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
@@ -178,6 +181,7 @@ fn described(primary: &PrimarySnapshot, wait: Option<SetWait>, view: &ServerView
         (bulk("node"), primary.slot_owner.as_ref().map_or(Reply::Null, |owner| text(&owner.node))),
     ];
     fields.extend(primary.disk.as_ref().map(|disk| (bulk("disk"), text(&disk.to_string()))));
+    fields.extend(primary.may_block.then(|| (bulk("warning"), bulk(MAY_BLOCK))));
     Reply::Map(fields)
 }
 

@@ -112,6 +112,7 @@ fn snapshot() -> Snapshot {
         quarantine: Duration::ZERO,
         refill: None,
         is_in_grace: false,
+        may_block: false,
         disk: None,
         is_readable: state == PrimaryState::Up,
         last_error: None,

@@ -152,6 +152,11 @@ impl Upstreams {
     pub(crate) async fn query_sentinels(&self, service: &SentinelService) -> Result<Endpoint, OpenError> {
         let client = self.sentinel_client();
         let replies = join_all(service.sentinels.iter().map(|sentinel| client.master(sentinel, &service.name))).await;
+        for (sentinel, reply) in service.sentinels.iter().zip(&replies) {
+            self.sentinel_failures.note(&sentinel.address, &service.name, reply.as_ref().err());
+            self.counters.sentinel_errors.add(reply.is_err().into());
+        }
+
         let current = self.chosen.borrow().server().cloned();
         let is_current = |address: &Address| {
             current.as_ref().is_some_and(|it| it.address == service.server(address.clone()).address)

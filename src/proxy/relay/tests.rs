@@ -53,6 +53,7 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         hang_check: None,
         relays_holders_passwords: false.into(),
         own_addresses: OnceLock::new(),
+        sentinel_failures: FailureLog::default(),
         counters: Arc::default(),
     })
 }

@@ -17,7 +17,7 @@ use super::adopted::AdoptedReply;
 use super::operators::{apply_primaries, break_lock};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
-use super::{Service, adopted, operators};
+use super::{Service, adopted, listing, operators};
 use crate::command::adopt::{Adopted, KeyChange};
 use crate::command::{
     FoundLock, LockCommand, Options, Rbreak, Resources, Rextend, Rinspect, Rlock, Rmextend, Rmlock, Rmunlock, Runlock,
@@ -389,13 +389,15 @@ async fn run(
             };
             Settled::Reply(Rinspect::found(lock, primaries))
         }
-        LockCommand::Rlocks(command) => Settled::Reply(operators::list(command, user, &service, &presence).await),
+        LockCommand::Rlocks(command) => Settled::Reply(listing::list(command, user, &service, &presence).await),
         LockCommand::Adoption(pattern) => Settled::Reply(adopted::report::report(pattern, user, &service).await),
         LockCommand::Switch(change) => Settled::Reply(service.switches.change(*change).await),
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
         LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
         LockCommand::CheckPrimaries => Settled::Reply(operators::check_primaries(&service).await),
-        LockCommand::ApplyPrimaries(command) => Settled::Reply(apply_primaries(&command, user, &service).await),
+        LockCommand::ApplyPrimaries(command) => {
+            Settled::Reply(apply_primaries(&command, user, &service, &presence).await)
+        }
         LockCommand::Adopted(command) => run_adopted(*command, read_at, service, presence, None).await,
         // The session answers RPRIMARIES from local state, so it never gets here.
         LockCommand::Rprimaries => Settled::Reply(Reply::NullArray),

@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
 use super::adopted::{NameChecks, Peers, SetnxLocks, Switches};
+use super::objections::Objections;
 use super::upstream::Unblocker;
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
@@ -71,6 +72,7 @@ pub struct Service {
     /// A cache of the Lua scripts that clients have sent, so that the text of an `EVALSHA` is known.
     pub(super) scripts: Arc<ScriptTexts>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) objections: Arc<Objections>,
     pub(crate) name_checks: Arc<NameChecks>,
     pub(crate) survey: Arc<Survey>,
     pub(crate) switches: Arc<Switches>,
@@ -116,8 +118,10 @@ impl Service {
         let scripts = Arc::default();
         let adopt = config.adopt.clone().unwrap_or_default();
         let switches = Switches::new(&coordinator, &adopt, max_ttl.clone());
+        let name = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), server_info.tcp_port);
         Arc::new(Self {
-            peers: Peers::new(&coordinator, &counters, &scripts, &switches, adopt, server_info.tcp_port),
+            peers: Peers::new(&coordinator, &counters, &scripts, &switches, adopt, name.clone()),
+            objections: Objections::new(&coordinator, name),
             name_checks: NameChecks::new(&counters),
             clock: coordinator.clock(),
             setnx_locks: SetnxLocks::new(&coordinator, &counters, config.drift),

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use support::{
-    Action, Cluster, Fleet, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, Value, eventually, free_port,
+    Action, Cluster, Fleet, Kind, Proxy, ProxyOptions, Relay, Sentinel, Server, ServerOptions, Value, eventually,
+    free_port, run_program, shared,
 };
+
+use support::resp::encode_command;
 
 use super::{DAY, primaries};
 use crate::common::{PROXY, granted, patient, scripted, settled, start, voters};
@@ -42,7 +45,7 @@ async fn hanging_scripts_are_named_and_cost_no_more_connections() {
         node.on(command, Action::Silence);
     }
     let proxy = Proxy::start(PROXY, ProxyOptions::new([node.address()]).set("probe_interval_ms", 100)).await;
-    assert!(proxy.wait_for_log("but no script").await.contains("restart it"));
+    assert!(proxy.wait_for_log("but no script").await.contains("silent replica"));
     node.forget_commands();
     node.wait_for("TIME", 30).await;
     assert!(node.commands_named("EVAL").is_empty());
@@ -152,4 +155,46 @@ async fn a_full_primary_is_reported_with_the_fencing_counters() {
     let proxy = start(patient(fleet.addresses())).await;
     fleet[0].config_set("maxmemory", "1").await;
     assert!(proxy.wait_for_log("out of memory").await.contains("FENCE keeps a key for fence_retention_ms"));
+}
+
+#[tokio::test]
+async fn a_dead_sentinel_is_logged_and_counted() {
+    let master = Server::start(Kind::Redis, ServerOptions::default()).await;
+    let others = Fleet::start(Kind::Redis, 2).await;
+    let (live, mut dying) =
+        (Sentinel::start("locks", &master, None).await, Sentinel::start("locks", &master, None).await);
+    let service = format!("{{sentinels: ['{}', '{}'], service: locks}}", live.address(), dying.address());
+
+    let for_primary = start(patient([vec![service.clone()], others.addresses()].concat())).await;
+    let for_upstream = start(patient(shared(Kind::Redis, 3).await.addresses()).set("upstream", service)).await;
+    dying.kill();
+
+    for proxy in [for_primary, for_upstream] {
+        eventually(async || proxy.counter("sentinel_errors").await > 2, "several failed queries").await;
+        let log = proxy.log();
+        let warnings = log.lines().filter(|line| line.contains("a sentinel does not report the master"));
+        assert_eq!(warnings.filter(|line| line.contains(&dying.address())).count(), 1, "{log}");
+    }
+}
+
+#[tokio::test]
+async fn a_dragonfly_that_a_replica_can_block_is_named() {
+    for (replicas, block_ms, is_named) in
+        [(0, Some("30000"), false), (1, Some("30000"), true), (1, Some("300"), false), (1, None, true)]
+    {
+        let node = scripted();
+        let info = format!(
+            "redis_version:7.4.0\r\ndragonfly_version:df-v1.40.0\r\nrole:master\r\nmaster_replid:{:040}\r\n\
+             connected_slaves:{replicas}\r\n",
+            1
+        );
+        node.on("INFO", Action::bytes(format!("${}\r\n{info}\r\n", info.len())));
+        let setting = block_ms.map(|ms| encode_command(&["replication_timeout", ms]));
+        node.on("CONFIG", setting.map_or(Action::error("NOPERM no permission"), Action::Reply));
+
+        let proxy = start(ProxyOptions::new([node.address()]).set("quarantine", "off")).await;
+        let output = run_program(PROXY, &["primaries", "--via", &proxy.address()], &[]).await;
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(printed.contains("--replication_timeout=300"), is_named, "{replicas}, {block_ms:?}: {printed}");
+    }
 }

@@ -82,7 +82,7 @@ async fn each_certificate_problem_has_its_own_reason() {
         if reasons[5].1.starts_with("speaks") {
             "speaks no TLS: write redis://"
         } else if good.kind() == Kind::Dragonfly && reasons[5].1.starts_with("it closed") {
-            "it closed the connection in the handshake: if it does not use TLS, write redis://"
+            "it closed the connection in the handshake: it is at maxclients, or does not use TLS"
         } else {
             "TLS handshake timed out: if the server does not use TLS, write redis://"
         },

@@ -9,8 +9,8 @@
 //! | `age <ID> <time> <microseconds>` | The writer's answer |
 
 use std::pin::pin;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +31,7 @@ pub(super) struct AgeQueries {
     /// Each question arrives through every primary.
     answered: HashCache,
     /// Where all other messages go, with their senders.
-    others: OnceLock<mpsc::Sender<(u64, Bytes)>>,
+    others: Mutex<Vec<mpsc::Sender<(u64, Bytes)>>>,
 }
 
 /// What a question is about.
@@ -100,7 +100,7 @@ impl Coordinator {
 
     /// Passes the other proxies' messages that the engine does not handle to `inbox`, unless it is full.
     pub fn forward_messages(&self, inbox: mpsc::Sender<(u64, Bytes)>) {
-        self.adopted.age_queries.others.get_or_init(|| inbox);
+        self.adopted.age_queries.others.lock().unwrap_or_else(PoisonError::into_inner).push(inbox);
     }
 
     /// Never returns.
@@ -110,8 +110,10 @@ impl Coordinator {
         while let Some((sender, message)) = inbox.recv().await {
             if message.starts_with(b"age") {
                 self.receive_age(&message);
-            } else if let Some(others) = self.adopted.age_queries.others.get() {
-                let _ = others.try_send((sender, message));
+                continue;
+            }
+            for other in self.adopted.age_queries.others.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+                let _ = other.try_send((sender, message.clone()));
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::limits::{SENTINEL_CONFIRMATION, SENTINEL_INTERVAL, SENTINEL_SERVERS};
 use crate::lock::Moment;
 use crate::net::discovery::Client;
 use crate::net::names::NameWatch;
-use crate::net::sentinel::Report;
+use crate::net::sentinel::{FailureLog, Report};
 use crate::net::{Address, Endpoint, SentinelService};
 use crate::primary::NoVoteReason;
 use crate::primary::link::Settings;
@@ -44,6 +44,7 @@ pub(crate) async fn follow(settings: Settings, clock: Clock) {
         reports,
         is_in_doubt: Notify::new(),
         logged: Logged::default(),
+        failures: FailureLog::default(),
     };
     // The sentinels are queried independently, so that an unresponsive one does not delay a failover.
     let sentinels: Vec<_> =
@@ -59,6 +60,7 @@ struct Follower<'a> {
     reports: Mutex<Reports>,
     is_in_doubt: Notify,
     logged: Logged,
+    failures: FailureLog,
 }
 
 impl Follower<'_> {
@@ -72,6 +74,8 @@ impl Follower<'_> {
             loop {
                 let next = Instant::now() + SENTINEL_INTERVAL;
                 let reply = client.poll_master(sentinel, self.service, &mut connection, || self.clock.now()).await;
+                self.failures.note(&sentinel.address, &self.service.name, reply.as_ref().err());
+                self.settings.counters.sentinel_errors.add(reply.is_err().into());
                 self.record(index, reply.map_err(|error| error.to_string()));
                 name.check(&mut connection);
                 client = self.patient_client();

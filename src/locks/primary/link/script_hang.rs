@@ -1,4 +1,4 @@
-//! Waits out a server that answers everything but scripts, as Dragonfly does after a deadlock in `SCRIPT FLUSH`.
+//! Waits out a server that answers everything but scripts, as Dragonfly does beside a silent replica, or after a deadlock.
 //!
 //! It never closes a connection that has sent it a script, so repeated handshakes would use up its client limit.
 
@@ -12,7 +12,8 @@ use crate::backoff::Backoff;
 use crate::limits::SCRIPT_HANG_WAITS;
 use crate::primary::NoVoteReason;
 
-const REASON: &str = "answers PING, but no script: unless its writes are paused, it is deadlocked, as by SCRIPT FLUSH: restart it with SIGKILL";
+/// It advises no restart: one silent host with replicas blocks several primaries, whose restart would lose a majority's data.
+const REASON: &str = "answers PING, but no script: its writes are paused, wait for a silent replica, or are deadlocked, as by SCRIPT FLUSH";
 
 /// Returns once a script is answered, or the server fails in another way.
 pub(super) async fn outwait(link: &Link, settings: &Settings) {

@@ -142,7 +142,7 @@ impl Replies<'_> {
     pub(super) fn cast<V: Vote>(&self, ticket: &mut Ticket<V>, vote: Result<V, NoVoteReason>) -> bool {
         let (vote, reason) = match (vote, self.discard_reason, self.late) {
             (Err(reason), ..) => (V::SILENT, reason),
-            (Ok(vote), Some(NoVoteReason::InGrace(..)), _) if ticket.accepts_grace() => {
+            (Ok(vote), Some(reason), _) if ticket.voters().include(reason) => {
                 return self.counted(ticket.cast(vote, None), None);
             }
             // With no quarantine time left, the quarantine may have ended before this reply, so an absent key proves

@@ -116,10 +116,12 @@ pub enum Cause {
     SyncUnknown,
     /// A held lock is missing on a member. Only `RPRIMARIES CHECK` looks for that.
     Unrepaired,
+    /// Another proxy cannot spare a vote. Only `RPRIMARIES CHECK` asks the others.
+    OtherProxy,
 }
 
 impl Cause {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::FewVotes,
         Self::SharedHost,
         Self::NoAccess,
@@ -128,6 +130,7 @@ impl Cause {
         Self::NoSync,
         Self::SyncUnknown,
         Self::Unrepaired,
+        Self::OtherProxy,
     ];
 
     /// The name in replies, labels and `--accept`.
@@ -141,6 +144,7 @@ impl Cause {
             Self::NoSync => "no_sync",
             Self::SyncUnknown => "sync_unknown",
             Self::Unrepaired => "unrepaired",
+            Self::OtherProxy => "other_proxy",
         }
     }
 

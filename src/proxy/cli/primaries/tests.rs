@@ -8,7 +8,7 @@ fn set(states: &[&str], quorum: usize) -> Set {
         state: (*state).to_owned(),
         quarantine: Duration::from_millis(if *state == "quarantined" { 41_200 } else { 0 }),
         why: if *state == "up" { String::new() } else { "restarted".to_owned() },
-        disk: String::new(),
+        notes: Vec::new(),
         refill: String::new(),
     };
     Set { primaries: states.iter().enumerate().map(primary).collect(), quorum, is_new: false, obstacles: Vec::new() }

@@ -42,7 +42,7 @@ fn info_redlock_has_its_fields_in_their_order() {
          session_locks:0\nsession_renewals:0\nsession_renewal_failures:0\nsession_renewals_late:0\nsession_lost:0\nsession_released_on_close:0\n\
          fences_issued:0\nfences_second_round:0\n\
          withdrawals_sent:0\nwithdrawals_pending:0\nlate_grants_undone:0\nquarantines:0\nrefills:0\nincarnation_changes:0\n\
-         relay_connections:0\nrelay_connect_failures:0\nrelay_commands:0\nrelay_fences:0\n\
+         sentinel_errors:0\nrelay_connections:0\nrelay_connect_failures:0\nrelay_commands:0\nrelay_fences:0\n\
          relay_bytes_in:0\nrelay_bytes_out:0\n\
          errors_syntax:0\nerrors_auth:0\nerrors_limit:0\nerrors_protocol:0\nclients_closed_output_limit:0\nlog_lines_dropped:0\n\
          rlock_usec_p50:40\nrlock_usec_p99:40\nrlock_usec_p999:40\n\

@@ -105,9 +105,8 @@ impl Peers {
         scripts: &Arc<ScriptTexts>,
         switches: &Arc<Switches>,
         adopt: Arc<Adopt>,
-        port: u16,
+        name: String,
     ) -> Arc<Self> {
-        let name = format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy());
         let pending = adopt.pending_patterns().iter().map(|pattern| tag('p', pattern));
         let tags = adopt.patterns().iter().map(|pattern| tag('a', pattern)).chain(pending).collect();
         Arc::new(Self {
