@@ -154,9 +154,14 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
 }
 
 #[test]
-fn requests_at_a_paused_proxy_overtake_nobody_in_a_crowd() {
-    let violations = run(&generate(20_000_532)).verdict.violations;
-    assert!(violations.is_empty(), "{violations:?}");
+fn large_worlds_with_rare_interleavings_keep_every_guarantee() {
+    for (seed, interleaving) in [
+        (20_000_532, "a paused proxy reads a request before the notices that show its lag"),
+        (21_000_942, "a granter loses power while the release is on its way to the third member"),
+    ] {
+        let violations = run(&generate(seed)).verdict.violations;
+        assert!(violations.is_empty(), "{interleaving}: {violations:?}");
+    }
 }
 
 /// Unlike other failed members, this one still shows its records. Few of the generated worlds have one.

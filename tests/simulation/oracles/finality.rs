@@ -7,7 +7,7 @@ use super::truth::RESUMPTION;
 use super::{Excuse, Key, Oracle};
 use crate::clients::{Kind, Renewal};
 use crate::history::label;
-use crate::hosts::{Hosts, MEMBERS};
+use crate::hosts::{Host, Hosts, MEMBERS};
 use crate::schedule::Ms;
 use crate::world::World;
 
@@ -26,13 +26,24 @@ impl World {
             let is_own_write = copy.is_from("acquire") || is_take_over;
             self.setup.is_routine && is_own_write && self.ledger.grants[grant].ended <= Some(copy.from)
         };
-        let counts = |grant, copy: &Record| set.listed.has(copy.server % MEMBERS) && !is_delayed(grant, copy);
+        // A stopped server's records are those of its disk. They count once it starts.
+        let is_stopped = |copy: &Record| self.setup.is_routine && !self.up.has(copy.server);
+        let counts = |grant, copy: &Record| {
+            set.listed.has(copy.server % MEMBERS) && !is_delayed(grant, copy) && !is_stopped(copy)
+        };
         let is_on_quorum = |grant| self.copies(grant, key).filter(|it| counts(grant, it)).count() >= set.majority();
         let is_released =
             |grant: usize| self.ledger.grants[grant].released.is_some() && !self.ledger.grants[grant].is_reported;
         let mut grants = lock.records.iter().filter_map(|record| self.ledger.grant_of(&record.value));
         if let Some(grant) = grants.find(|grant| is_released(*grant) && is_on_quorum(*grant)) {
             self.revived(grant, "is on a quorum");
+        }
+    }
+
+    pub(crate) fn check_finality_on(&mut self, server: Host) {
+        let locks = self.ledger.locks.iter().filter(|(_, lock)| lock.records.iter().any(|it| it.server == server));
+        for key in locks.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.check_finality(key);
         }
     }
 

@@ -101,6 +101,7 @@ impl World {
             let run =
                 if self.setup.canary == Some(Canary::RunIgnored) { host as u64 } else { self.random.bits() >> 32 };
             self.server(host).start(format!("{run:08x}"));
+            self.check_finality_on(host);
         }
     }
 
