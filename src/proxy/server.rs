@@ -151,7 +151,6 @@ impl Server {
             tasks.spawn(Arc::clone(upstreams).run_health_checks(drain.clone()));
         }
         let _adoption = start_adoption(&service);
-        renewals.spawn(Arc::clone(&service.objections).run(Arc::clone(&primaries)));
         let services = Services::new(&service, replicas);
         for bound in listeners {
             tasks.spawn(session::accept_loop(services.at(&bound), bound.listener, bound.configured.tls));
@@ -159,6 +158,8 @@ impl Server {
         log_primaries(&config, &primaries);
         let is_service = reloads.is_some();
         if is_service {
+            // Jobs with an older list of primaries would keep forbidding restarts, and be gone before they are found.
+            renewals.spawn(Arc::clone(&service.objections).run(Arc::clone(&primaries)));
             notify_ready();
         }
         let outcome = loop {
