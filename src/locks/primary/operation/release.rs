@@ -15,12 +15,14 @@ use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Op
 use crate::lock::{AdoptedRecord, Moment, ReleaseVote, Resource, Token, Ttl};
 use crate::primary::link::control::{DeleteForm, Dialect};
 use crate::primary::scripts::{
-    RELEASE, RELEASE_ADOPTED, RELEASE_MANY, RELEASE_WITH_TOMBSTONE, SHARED_RELEASE, TAKE_OVER,
+    RELEASE, RELEASE_ADOPTED, RELEASE_MANY, RELEASE_WITH_TOMBSTONE, RELEASE_WITH_TOMBSTONE_MANY, SHARED_RELEASE,
+    TAKE_OVER,
 };
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
 static GROUP: GroupScript = GroupScript::on_records(&RELEASE_MANY, 1);
+static TOMBSTONE_GROUP: GroupScript = GroupScript::on_keys(&RELEASE_WITH_TOMBSTONE_MANY, 2, 3);
 
 /// Deletes the record if it holds the token.
 #[derive(Debug)]
@@ -67,14 +69,6 @@ impl Release {
         out.bulk(self.token.as_bytes());
     }
 
-    fn encode_with_tombstone(&self, ttl: Ttl, out: &mut Encoder<'_>) {
-        out.multi_key_script(&RELEASE_WITH_TOMBSTONE, 2, 3);
-        out.key(&self.resource);
-        write_guard(&self.resource, Token::grant_in(self.token.as_bytes()), out);
-        write_token(&self.token, out);
-        out.integer(ttl.as_millis());
-    }
-
     /// Returns the release script for a shared lock, or for an adopted lock whose stored value may have changed since
     /// it was granted. `None` if a plain compare-and-delete suffices.
     fn special_script(&self) -> Option<&'static Script> {
@@ -110,8 +104,10 @@ impl Exchange for Release {
             out.bulk(self.token.as_bytes());
             out.bulk(successor.token.as_bytes());
             out.integer(successor.ttl.map_or(1, Ttl::as_millis));
-        } else if let Some(ttl) = self.tombstone {
-            self.encode_with_tombstone(ttl, out);
+        } else if self.tombstone.is_some() {
+            out.multi_key_script(&RELEASE_WITH_TOMBSTONE, 2, 3);
+            self.encode_part(GroupPart::Key, out);
+            self.encode_part(GroupPart::Arguments, out);
         } else {
             self.encode_delete(out);
         }
@@ -122,7 +118,8 @@ impl Exchange for Release {
 
     fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
         match dialect.delete {
-            _ if self.notice.is_some() || self.successor.is_some() || self.tombstone.is_some() => None,
+            _ if self.notice.is_some() || self.successor.is_some() => None,
+            _ if self.tombstone.is_some() => Some(&TOMBSTONE_GROUP),
             _ if self.token.is_shared() => Some(&shared::RELEASE_GROUP),
             DeleteForm::Script if self.special_script().is_none() => Some(&GROUP),
             DeleteForm::Script | DeleteForm::DelexIfeq | DeleteForm::Delifeq => None,
@@ -130,10 +127,18 @@ impl Exchange for Release {
     }
 
     fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
-        match part {
-            GroupPart::Before => {}
-            GroupPart::Key => out.key(&self.resource),
-            GroupPart::Arguments => out.bulk(self.token.as_bytes()),
+        match (part, self.tombstone) {
+            (GroupPart::Before, _) => {}
+            (GroupPart::Key, None) => out.key(&self.resource),
+            (GroupPart::Arguments, None) => out.bulk(self.token.as_bytes()),
+            (GroupPart::Key, Some(_)) => {
+                out.key(&self.resource);
+                write_guard(&self.resource, Token::grant_in(self.token.as_bytes()), out);
+            }
+            (GroupPart::Arguments, Some(ttl)) => {
+                write_token(&self.token, out);
+                out.integer(ttl.as_millis());
+            }
         }
     }
 
