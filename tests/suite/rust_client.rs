@@ -252,6 +252,20 @@ async fn a_request_that_does_not_wait_gets_past_a_silent_proxy() -> Result<(), E
 }
 
 #[tokio::test]
+async fn readers_share_a_connection_if_no_other_can_be_opened() -> Result<(), Error> {
+    let relay = Relay::start(rig().await.proxy.address());
+    let locks = client([relay.address()]);
+    let lock = lasting(&unique_key("rust")).shared();
+    locks.acquire(lock.clone()).await?.release().await?;
+
+    // The delay makes the requests overlap.
+    relay.refuse();
+    relay.set(Direction::ToClient, Fault::latency(Duration::from_millis(100)));
+    let terms = try_join_all((0..8).map(|_| locks.acquire(lock.clone().wait(Duration::ZERO)))).await?;
+    try_join_all(terms.into_iter().map(Term::release)).await.map(drop)
+}
+
+#[tokio::test]
 async fn a_lock_is_released_after_a_restart_of_its_proxy() -> Result<(), Error> {
     let mut proxy = start(patient(rig().await.fleet.addresses())).await;
     let (locks, key) = (client([proxy.address()]), unique_key("rust"));
