@@ -98,6 +98,8 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 	if a.lock.Shared {
 		longest = min(longest, longestSharedWait)
 	}
+	// A refusal by a proxy that is shutting down is routine, and does not use up the attempts.
+	drains := 0
 	for slice := time.Duration(0); ctx.Err() == nil; {
 		var granted *grant
 		err := a.freeOrphan()
@@ -120,18 +122,22 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 			a.lastError.Store(nil)
 		default:
 			a.lastError.Store(&err)
-			if a.failures++; !isTransient(err) || left <= 0 && a.failures > len(a.client.proxies) {
+			if a.failures++; isDraining(err) {
+				drains++
+			}
+			faults := a.failures - drains
+			if !isTransient(err) || left <= 0 && faults > len(a.client.proxies) {
 				return nil, bare(err)
 			}
 			// A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
-			moves := slice > 0 && strings.Contains(err.Error(), "shutting down")
+			moves := slice > 0 && isDraining(err)
 			if moves {
 				// The next reply may take a whole wait, and the lock's holder is the reason for that.
 				a.lastError.Store(nil)
 			}
 			isUrgent := moves || left <= -overtime/2
 			if !isUrgent || len(a.client.proxies) == 1 {
-				a.client.pause(ctx, a.failures-1)
+				a.client.pause(ctx, max(faults-1, 0))
 			}
 			slice = 0
 			if left > 0 && (moves || strings.Contains(err.Error(), "NOQUORUM") && a.hasTriedAll(a.failures)) {

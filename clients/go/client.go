@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -110,8 +111,13 @@ func (c *Client) at(index int) *proxy { return c.proxies[index%len(c.proxies)] }
 func (c *Client) note(index int, err error) {
 	if err == nil {
 		c.current.Store(int64(index % len(c.proxies)))
-	} else if isTransient(err) {
+		return
+	}
+	if isTransient(err) {
 		c.at(index).report(err)
+	}
+	if isDraining(err) || isCutOff(err) {
+		c.at(index).purge()
 	}
 }
 
@@ -154,6 +160,15 @@ func isTransient(err error) bool {
 	}
 	return !isReply(err) && !errors.Is(err, redis.ErrClosed)
 }
+
+func isDraining(err error) bool {
+	return isReply(err) && strings.Contains(err.Error(), "shutting down")
+}
+
+var tooFewAnswers = regexp.MustCompile(`^NOQUORUM \d`)
+
+// isCutOff reports whether too few primaries have answered the proxy. A set that is busy or new is so for every proxy.
+func isCutOff(err error) bool { return isReply(err) && tooFewAnswers.MatchString(err.Error()) }
 
 func isReply(err error) bool {
 	var reply redis.Error

@@ -23,6 +23,8 @@ const (
 	maxBypasses = 100
 	// For how long a line is not bypassed after a bypass has failed to connect.
 	bypassPause = 5 * time.Second
+	// The minimum time between a line's trials. If the whole set is down, every connection is refused.
+	trialPause = time.Second
 	// While one connection of a line waits for its replies, the other sends the next batch.
 	connectionsPerLine = 2
 	longestBatch       = 256
@@ -36,7 +38,7 @@ type proxy struct {
 	taking, keeping, retrying *line
 	idle                      chan *connection
 	isTrimDue                 atomic.Bool
-	loggedAt                  atomic.Pointer[time.Time]
+	loggedAt, purgedAt        atomic.Pointer[time.Time]
 }
 
 func newProxy(closed context.Context, options redis.Options) *proxy {
@@ -52,10 +54,29 @@ func newProxy(closed context.Context, options redis.Options) *proxy {
 }
 
 func (p *proxy) report(err error) {
-	now, last := time.Now(), p.loggedAt.Load()
-	if (last == nil || now.Sub(*last) >= logInterval) && p.loggedAt.CompareAndSwap(last, &now) {
+	if isDue(&p.loggedAt, logInterval) {
 		slog.Warn("redlock: a request has failed, and is retried", "proxy", p.options.Addr, "error", err)
 	}
+}
+
+// purge closes the idle connections after a refusal, since they may lead to the same proxy.
+func (p *proxy) purge() {
+	if isDue(&p.purgedAt, trialPause) {
+		p.closeIdle(0)
+	}
+}
+
+// isDue reports true at most once in each interval.
+func isDue(lastAt *atomic.Pointer[time.Time], interval time.Duration) bool {
+	now, last := time.Now(), lastAt.Load()
+	return (last == nil || now.Sub(*last) >= interval) && lastAt.CompareAndSwap(last, &now)
+}
+
+// promptOptions are for a connection that has a fallback, which must be used in time.
+func (p *proxy) promptOptions() redis.Options {
+	options := p.options
+	options.DialTimeout = min(cmp.Or(options.DialTimeout, timeout), timeout)
+	return options
 }
 
 // sendAlone sends a request on a connection of its own. The end of ctx closes that, which cancels a wait at the proxy.
@@ -92,7 +113,11 @@ func (p *proxy) sendOn(ctx context.Context, own *connection, limit time.Duration
 
 func (p *proxy) trim() {
 	p.isTrimDue.Store(false)
-	for len(p.idle) > idleConnections {
+	p.closeIdle(idleConnections)
+}
+
+func (p *proxy) closeIdle(keep int) {
+	for len(p.idle) > keep {
 		select {
 		case surplus := <-p.idle:
 			surplus.close()
@@ -194,6 +219,8 @@ type call struct {
 	// It is called when the command is sent.
 	words func() []any
 	done  chan struct{}
+	// The pool through which a line has sent it.
+	pool *pool
 	// A null reply is nil, without an error.
 	reply any
 	err   error
@@ -209,22 +236,51 @@ type claim struct {
 	holder any
 }
 
+// A pool has the connections of a line, which are replaced together. The line's mutex guards it.
+type pool struct {
+	idle      []*connection
+	isRetired bool
+}
+
+func (p *pool) giveBack(own *connection) {
+	if p.isRetired {
+		own.close()
+	} else {
+		p.idle = append(p.idle, own)
+	}
+}
+
+// retire closes the connections once their requests have their replies.
+func (p *pool) retire() {
+	for _, own := range p.idle {
+		own.close()
+	}
+	p.idle, p.isRetired = nil, true
+}
+
 // A line sends the requests of any number of goroutines in batches, over a fixed number of connections.
 //
 // The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
 // in flight, a command bypasses the line on a connection of its own.
+//
+// The address may be a balancer's, where a new connection reaches another proxy. So the connections to a proxy that
+// drains are replaced. Those to a proxy that is cut off are replaced on trial: the first outcome in the new pool decides
+// which of the two stays. If the whole set is down, the previous connections may be the only ones that can be had.
 type line struct {
 	proxy       *proxy
 	mutex       sync.Mutex
 	queue       []*call
 	senders     int
-	idle        []*connection
 	holders     map[string]any
 	bypasses    atomic.Int64
 	pausedUntil time.Time
+	pool        *pool
+	// The pool to return to, during a trial.
+	previous  *pool
+	nextTrial time.Time
 }
 
-func newLine(p *proxy) *line { return &line{proxy: p, holders: map[string]any{}} }
+func newLine(p *proxy) *line { return &line{proxy: p, pool: &pool{}, holders: map[string]any{}} }
 
 // send returns the reply. If ctx ends first, the request may still be sent.
 func (l *line) send(ctx context.Context, c claim, limit time.Duration, words func() []any) (any, error) {
@@ -252,16 +308,41 @@ func (l *line) send(ctx context.Context, c claim, limit time.Duration, words fun
 	l.mutex.Unlock()
 	select {
 	case <-request.done:
+		l.note(request)
 		return request.reply, request.err
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
 }
 
+// note replaces the pool, if the outcome of a request calls for that.
+func (l *line) note(request *call) {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	switch {
+	case request.pool != l.pool:
+	case l.previous != nil && request.err == nil:
+		l.endTrial(l.pool, l.previous)
+	case l.previous != nil:
+		l.endTrial(l.previous, l.pool)
+	case request.err == nil:
+	case isDraining(request.err):
+		l.pool.retire()
+		l.pool = &pool{}
+	case isCutOff(request.err) && time.Now().After(l.nextTrial):
+		l.previous, l.pool = l.pool, &pool{}
+	}
+}
+
+// endTrial needs the mutex.
+func (l *line) endTrial(winner, loser *pool) {
+	loser.retire()
+	l.pool, l.previous = winner, nil
+	l.nextTrial = time.Now().Add(trialPause)
+}
+
 func (l *line) bypass(ctx context.Context, c claim, limit time.Duration, words func() []any) (any, error) {
-	options := l.proxy.options
-	options.DialTimeout = min(cmp.Or(options.DialTimeout, timeout), timeout)
-	own := l.proxy.borrow(options)
+	own := l.proxy.borrow(l.proxy.promptOptions())
 	reply, err := l.proxy.sendOn(ctx, own, limit, words())
 	if err == nil || ctx.Err() != nil || own.hasHandshake.Load() && !errors.As(err, &unsentError{}) {
 		return reply, err
@@ -301,23 +382,35 @@ func (l *line) drain() {
 	for {
 		l.queue = slices.DeleteFunc(l.queue, func(request *call) bool { return request.ctx.Err() != nil })
 		// A further connection would fail as the bypass did, so the queue is left to the other sender.
-		if len(l.queue) == 0 || l.senders > 1 && len(l.idle) == 0 && l.isPaused() {
+		if len(l.queue) == 0 || l.senders > 1 && len(l.pool.idle) == 0 && l.isPaused() {
 			l.senders--
 			return
 		}
 		count := min(len(l.queue), longestBatch)
 		batch := l.queue[:count:count]
 		l.queue = l.queue[count:]
-		if len(l.idle) == 0 {
-			l.idle = append(l.idle, l.proxy.connection(l.proxy.options))
+		own, from := l.borrow(), l.pool
+		for _, request := range batch {
+			request.pool = from
 		}
-		own := l.idle[len(l.idle)-1]
-		l.idle = l.idle[:len(l.idle)-1]
 		l.mutex.Unlock()
 		isOpen := own.send(batch)
 		l.mutex.Lock()
 		if isOpen {
-			l.idle = append(l.idle, own)
+			from.giveBack(own)
 		}
 	}
+}
+
+// borrow needs the mutex.
+func (l *line) borrow() *connection {
+	if last := len(l.pool.idle) - 1; last >= 0 {
+		own := l.pool.idle[last]
+		l.pool.idle = l.pool.idle[:last]
+		return own
+	}
+	if l.previous != nil {
+		return l.proxy.connection(l.proxy.promptOptions())
+	}
+	return l.proxy.connection(l.proxy.options)
 }

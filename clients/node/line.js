@@ -41,6 +41,8 @@ class Line {
   #inFlight = new Set();
   /** @type {NodeJS.Timeout | undefined} */
   #overdue;
+  /** @type {(() => void) | undefined} */
+  #onRetired;
   #url;
   #options;
 
@@ -79,6 +81,27 @@ class Line {
     for (const call of this.#queued.splice(0)) call.reject(new Unsent(error));
     this.#inFlight.clear();
     this.#setDeadline();
+    this.#onRetired?.();
+  }
+
+  /**
+   * Closes the connection once its requests have their replies.
+   * @param {() => void} onClosed
+   */
+  retire(onClosed) {
+    this.#onRetired = onClosed;
+    this.#closeIfDone();
+  }
+
+  #closeIfDone() {
+    if (this.#onRetired && this.#inFlight.size === 0 && this.#queued.length === 0) this.close();
+  }
+
+  /** @param {Call} call */
+  #settle(call) {
+    if (!this.#inFlight.delete(call)) return;
+    this.#setDeadline();
+    this.#closeIfDone();
   }
 
   #connect() {
@@ -92,10 +115,9 @@ class Line {
   #write(redis) {
     for (const call of this.#queued.splice(0)) {
       const [name, ...words] = call.words();
-      const settle = () => void (this.#inFlight.delete(call) && this.#setDeadline());
       this.#inFlight.add(call);
       if (call.connectLimit < call.limit) this.#setDeadline();
-      redis.call(String(name), words).finally(settle).then(call.resolve, call.reject);
+      redis.call(String(name), words).finally(() => this.#settle(call)).then(call.resolve, call.reject);
     }
   }
 

@@ -17,6 +17,8 @@ const TRIM_DELAY = 1_000;
 const MAX_BYPASSES = 100;
 /** For how long a lane is not bypassed after a bypass has failed to connect. */
 const BYPASS_PAUSE = 5_000;
+/** The minimum time between a lane's trials. If the whole set is down, every connection is refused. */
+const TRIAL_PAUSE = 1_000;
 const LONGEST_TIMER = 2 ** 31 - 1;
 
 const now = () => performance.now();
@@ -43,6 +45,15 @@ function warnOnce(kind, message) {
 function isTransient(error) {
   return error?.name !== 'ReplyError' || /NOQUORUM|UPSTREAMDOWN|shutting down|max number/.test(error.message);
 }
+
+/** @param {any} error */
+const isDraining = (error) => /^ERR the proxy is shutting down/.test(error?.message);
+
+/**
+ * Whether too few primaries have answered the proxy. A set that is busy or new is so for every proxy.
+ * @param {any} error
+ */
+const isCutOff = (error) => /^NOQUORUM \d/.test(error?.message);
 
 /**
  * Whether a request has failed for lack of a connection. A proxy at its limit replies without running the command.
@@ -94,6 +105,10 @@ function before(work, deadline, expire) {
  *
  * The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
  * in flight, a command bypasses the lane on a connection of its own.
+ *
+ * The address may be a balancer's, where a new connection reaches another proxy. So a connection to a proxy that drains
+ * is replaced. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection decides
+ * which of the two stays. If the whole set is down, the previous one may be the only one that can be had.
  */
 class Lane {
   /** @type {Map<string, string>} */
@@ -101,13 +116,18 @@ class Lane {
   /** @type {Set<Line>} */
   #bypasses = new Set();
   #pausedUntil = -Infinity;
+  /** @type {Line | undefined} The connection to return to, during a trial. */
+  #previous;
+  #nextTrial = -Infinity;
+  /** @type {Set<Line>} Replaced connections that still await replies. */
+  #retired = new Set();
   #line;
   #proxy;
 
   /** @param {Proxy} proxy */
   constructor(proxy) {
     this.#proxy = proxy;
-    this.#line = proxy.borrow();
+    this.#line = proxy.newLine();
   }
 
   /**
@@ -120,7 +140,7 @@ class Lane {
 
   /** @param {Error} error */
   close(error) {
-    for (const line of [this.#line, ...this.#bypasses]) line.close(error);
+    for (const line of [this.#line, this.#previous, ...this.#retired, ...this.#bypasses]) line?.close(error);
     // A bypass that ends here must not reopen the shared connection.
     this.#bypasses.clear();
   }
@@ -133,7 +153,7 @@ class Lane {
 
     for (const name of names) this.#holders.set(name, holder);
     try {
-      return await this.#line.send(limit, words);
+      return await this.#sendShared(limit, words);
     } finally {
       for (const name of names) if (this.#holders.get(name) === holder) this.#holders.delete(name);
     }
@@ -156,7 +176,48 @@ class Lane {
 
     // The shared connection may still work, as while the name server is down.
     this.#pausedUntil = now() + BYPASS_PAUSE;
-    return this.#line.send(limit, words);
+    return this.#sendShared(limit, words);
+  }
+
+  /** @type {Line['send']} */
+  async #sendShared(limit, words) {
+    const line = this.#line;
+    try {
+      const reply = await line.send(limit, words, this.#previous ? Math.min(limit, TIMEOUT) : limit);
+      if (line === this.#line && this.#previous) this.#endTrial(line, this.#previous);
+      return reply;
+    } catch (error) {
+      if (line === this.#line) this.#onFailure(error);
+      throw error;
+    }
+  }
+
+  /** @param {unknown} error */
+  #onFailure(error) {
+    if (this.#previous) {
+      this.#endTrial(this.#previous, this.#line);
+    } else if (isDraining(error)) {
+      this.#retire(this.#line);
+      this.#line = this.#proxy.newLine();
+    } else if (isCutOff(error) && now() >= this.#nextTrial) {
+      [this.#previous, this.#line] = [this.#line, this.#proxy.newLine()];
+    }
+  }
+
+  /**
+   * @param {Line} winner
+   * @param {Line} loser
+   */
+  #endTrial(winner, loser) {
+    this.#retire(loser);
+    [this.#line, this.#previous] = [winner, undefined];
+    this.#nextTrial = now() + TRIAL_PAUSE;
+  }
+
+  /** @param {Line} line */
+  #retire(line) {
+    this.#retired.add(line);
+    line.retire(() => this.#retired.delete(line));
   }
 }
 
@@ -164,8 +225,8 @@ class Proxy {
   /** @type {Line[]} */
   #idle = [];
   #isTrimDue = false;
+  #nextPurge = -Infinity;
   #loggedAt = -Infinity;
-  #line;
 
   /**
    * @param {string} url
@@ -174,7 +235,7 @@ class Proxy {
   constructor(url, options) {
     // The credentials and the query must not reach the log.
     this.name = url.replace(/^.*(@|:\/\/)|\?.*$/g, '');
-    this.#line = () => new Line(url, options);
+    this.newLine = () => new Line(url, options);
     // Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
     this.taking = new Lane(this);
     this.keeping = new Lane(this);
@@ -183,7 +244,7 @@ class Proxy {
 
   /** Lends a connection to one request. */
   borrow() {
-    return this.#idle.pop() ?? this.#line();
+    return this.#idle.pop() ?? this.newLine();
   }
 
   /** @param {Line} line */
@@ -196,6 +257,13 @@ class Proxy {
   #trim() {
     this.#isTrimDue = false;
     while (this.#idle.length > IDLE_CONNECTIONS) this.#idle.shift()?.close();
+  }
+
+  /** Closes the idle connections after a refusal, since they may lead to the same proxy. */
+  purge() {
+    if (now() < this.#nextPurge) return;
+    this.#nextPurge = now() + TRIAL_PAUSE;
+    for (const line of this.#idle.splice(0)) line.close();
   }
 
   /** @param {any} error */
@@ -256,6 +324,7 @@ class Proxies {
       return reply;
     } catch (error) {
       if (!cancelled?.aborted && !this.closing.aborted) this.at(index).report(causeOf(error));
+      if (isDraining(error) || isCutOff(error)) this.at(index).purge();
       throw error;
     }
   }
@@ -321,4 +390,4 @@ class Proxies {
   }
 }
 
-module.exports = { Proxies, RETRY_DELAY, TIMEOUT, before, causeOf, isTransient, now, warn, warnOnce, within };
+module.exports = { Proxies, RETRY_DELAY, TIMEOUT, before, causeOf, isDraining, isTransient, now, warn, warnOnce, within };

@@ -3,7 +3,7 @@
 const { randomBytes } = require('node:crypto');
 const { inspect } = require('node:util');
 const { Unsent } = require('./line.js');
-const { TIMEOUT, before, causeOf, isTransient, now, warnOnce } = require('./proxies.js');
+const { TIMEOUT, before, causeOf, isDraining, isTransient, now, warnOnce } = require('./proxies.js');
 
 /** @typedef {import('./proxies.js').Proxies} Proxies */
 /** @typedef {{ owner: string, token: string, until: number, fence?: number }} Grant */
@@ -92,6 +92,8 @@ class Acquisition {
   /** @type {unknown} */
   #lastError;
   #failures = 0;
+  /** The failures at a proxy that was shutting down. They are routine, and do not use up the attempts. */
+  #drains = 0;
   #deadline;
   #first;
   #owner;
@@ -170,12 +172,14 @@ class Acquisition {
         [queues, this.#lastError] = [true, undefined];
       } catch (error) {
         this.#lastError = error;
-        const isOver = ++this.#failures > this.#proxies.count && now() >= giveUp;
+        if (isDraining(error)) this.#drains++;
+        const faults = ++this.#failures - this.#drains;
+        const isOver = faults > this.#proxies.count && now() >= giveUp;
         if (isOver || !isTransient(error)) throw error;
         // A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
-        queues &&= String(error).includes('shutting down');
+        queues &&= isDraining(error);
         const isUrgent = queues || now() >= this.#deadline - OVERTIME / 2;
-        if (!isUrgent || this.#proxies.count === 1) await this.#proxies.pause(this.#failures - 1, signal);
+        if (!isUrgent || this.#proxies.count === 1) await this.#proxies.pause(Math.max(faults - 1, 0), signal);
         queues ||= String(error).includes('NOQUORUM') && this.#hasTriedAll();
         continue;
       }

@@ -39,7 +39,10 @@ func hold(ctx context.Context, cancel func(), locks *redlock.Client, given chan 
 	ttl, _ := time.ParseDuration(words[1] + "ms")
 	patience, _ := time.ParseDuration(words[3] + "ms")
 	lock := redlock.Lock{Keys: words[:1], TTL: ttl, Shared: words[2] == "shared"}
-	if words[2] == "permits" {
+	switch words[2] {
+	case "once":
+		lock.Wait = redlock.NoWait
+	case "permits":
 		lock.Permits = 2
 	}
 	limit := time.AfterFunc(patience, cancel)

@@ -4,7 +4,7 @@ import { createInterface } from 'node:readline';
 import { Client } from 'redlock-proxy-client';
 
 const locks = new Client(process.env.PROXIES.split(','));
-const MODES = { exclusive: {}, shared: { shared: true }, permits: { permits: 2 } };
+const MODES = { exclusive: {}, once: { wait: 0 }, shared: { shared: true }, permits: { permits: 2 } };
 const jobs = new Map();
 
 async function hold(job, key, ttl, mode, patience) {

@@ -8,7 +8,12 @@ from typing import Any
 from redlock_proxy import Client
 
 locks = Client(*os.environ["PROXIES"].split(","))
-MODES: dict[str, dict[str, Any]] = {"exclusive": {}, "shared": {"shared": True}, "permits": {"permits": 2}}
+MODES: dict[str, dict[str, Any]] = {
+    "exclusive": {},
+    "once": {"wait": 0},
+    "shared": {"shared": True},
+    "permits": {"permits": 2},
+}
 
 
 async def hold(job: str, given: asyncio.Event, key: str, ttl: str, mode: str, patience: str) -> None:

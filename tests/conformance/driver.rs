@@ -22,6 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             ["take", name, key, ttl, mode, patience] => {
                 let lock = Lock::new(key).ttl(Duration::from_millis(ttl.parse()?));
                 let lock = match mode {
+                    "once" => lock.wait(Duration::ZERO),
                     "shared" => lock.shared(),
                     "permits" => lock.permits(2),
                     _ => lock,

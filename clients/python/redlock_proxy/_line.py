@@ -37,6 +37,7 @@ class Line:
         self._queued: list[tuple[Callable[[], Words], float, asyncio.Future[Any]]] = []
         self._in_flight: deque[tuple[float, asyncio.Future[Any]]] = deque()
         self._has_queued = asyncio.Event()
+        self._is_retired = False
 
     def send(self, limit: float, words: Callable[[], Words], connect_limit: float = math.inf) -> asyncio.Future[Any]:
         """Returns the reply, which may take `limit` seconds after the one before. `words` is called when it is sent."""
@@ -54,6 +55,15 @@ class Line:
             self._serving.cancel()
         self._fail(redis.ConnectionError("the connection was closed"))
 
+    def retire(self) -> None:
+        """Closes the connection once its requests have their replies."""
+        self._is_retired = True
+        self._close_if_done()
+
+    def _close_if_done(self) -> None:
+        if self._is_retired and not self._queued and not self._in_flight:
+            self.close()
+
     async def _serve(self, limit: float) -> None:
         connection, writing = None, None
         try:
@@ -65,6 +75,7 @@ class Line:
                 while True:
                     await self._read(connection)
                     self._set_deadline(overdue)
+                    self._close_if_done()
         except Exception as error:  # noqa: BLE001, since the requests fail with it
             self._fail(as_redis_error(error, self._in_flight[0][0] if self._in_flight else limit))
         finally:
@@ -82,6 +93,7 @@ class Line:
             while await self._has_queued.wait():
                 self._has_queued.clear()
                 if not (commands := self._pack_queued(connection)):
+                    self._close_if_done()
                     continue
                 if overdue.when() is None:
                     self._set_deadline(overdue)

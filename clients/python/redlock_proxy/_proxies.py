@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import contextvars
 import logging
+import math
 import os
 import random
+import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from typing import Any, NamedTuple
 
@@ -31,6 +33,8 @@ TRIM_DELAY = 1.0
 MAX_BYPASSES = 100
 BYPASS_PAUSE = 5.0
 """Seconds for which a lane is not bypassed after a bypass has failed to connect."""
+TRIAL_PAUSE = 1.0
+"""Minimum seconds between a lane's trials. If the whole set is down, every connection is refused."""
 
 log = logging.getLogger("redlock_proxy")
 
@@ -40,6 +44,15 @@ def is_transient(error: redis.RedisError) -> bool:
     if isinstance(error, redis.ResponseError):
         return any(sign in str(error) for sign in ("NOQUORUM", "UPSTREAMDOWN", "shutting down", "max number"))
     return not isinstance(error, AuthenticationError | redis.DataError)
+
+
+def is_draining(error: BaseException) -> bool:
+    return isinstance(error, redis.ResponseError) and "shutting down" in str(error)
+
+
+def is_cut_off(error: BaseException) -> bool:
+    """Whether too few primaries have answered the proxy. A set that is busy or new is so for every proxy."""
+    return isinstance(error, redis.ResponseError) and bool(re.match(r"NOQUORUM \d", str(error)))
 
 
 class Claim(NamedTuple):
@@ -52,8 +65,8 @@ class Claim(NamedTuple):
 NO_CLAIM = Claim((), "")
 
 
-class Bypass(NamedTuple):
-    """Takes the place of a lane's line for one command."""
+class Route(NamedTuple):
+    """Sends one command on a lane, or past it."""
 
     send: Callable[[float, Callable[[], Words]], Awaitable[Any]]
 
@@ -63,30 +76,37 @@ class Lane:
 
     The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys
     is in flight, a command bypasses the lane on a connection of its own.
+
+    The address may be a balancer's, where a new connection reaches another proxy. So a connection to a proxy that
+    drains is replaced. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection
+    decides which of the two stays. If the whole set is down, the previous one may be the only one that can be had.
     """
 
     def __init__(self, proxy: "Proxy") -> None:
         self._proxy = proxy
         self._line = Line(proxy.connect)
+        self._previous: Line | None = None
+        """The connection to return to, during a trial."""
+        self._next_trial = now()
         self._holders: dict[str, str] = {}
         self._bypasses = 0
         self._paused_until = now()
 
     @contextlib.contextmanager
-    def line_for(self, claim: Claim) -> Iterator[Line | Bypass]:
+    def line_for(self, claim: Claim) -> Iterator[Route]:
         keys = [str(key) for key in claim.keys]
         has_rival = any(self._holders.get(key, claim.holder) != claim.holder for key in keys)
         if has_rival and self._bypasses < MAX_BYPASSES and now() >= self._paused_until:
             self._bypasses += 1
             try:
-                yield Bypass(self._bypass)
+                yield Route(self._bypass)
             finally:
                 self._bypasses -= 1
             return
 
         self._holders.update(dict.fromkeys(keys, claim.holder))
         try:
-            yield self._line
+            yield Route(self._send)
         finally:
             for key in keys:
                 if self._holders.get(key) == claim.holder:
@@ -102,7 +122,33 @@ class Lane:
 
         # The shared connection may still work, as while the name server is down.
         self._paused_until = now() + BYPASS_PAUSE
-        return await self._line.send(limit, words)
+        return await self._send(limit, words)
+
+    async def _send(self, limit: float, words: Callable[[], Words]) -> Any:
+        line = self._line
+        try:
+            reply = await line.send(limit, words, connect_limit=TIMEOUT if self._previous else math.inf)
+        except (Unsent, redis.RedisError) as error:
+            if line is self._line:
+                self._on_failure(error)
+            raise
+        if line is self._line and self._previous:
+            self._end_trial(winner=line, loser=self._previous)
+        return reply
+
+    def _on_failure(self, error: Exception) -> None:
+        if self._previous:
+            self._end_trial(winner=self._previous, loser=self._line)
+        elif is_draining(error):
+            self._line.retire()
+            self._line = Line(self._proxy.connect)
+        elif is_cut_off(error) and now() >= self._next_trial:
+            self._previous, self._line = self._line, Line(self._proxy.connect)
+
+    def _end_trial(self, winner: Line, loser: Line) -> None:
+        loser.retire()
+        self._line, self._previous = winner, None
+        self._next_trial = now() + TRIAL_PAUSE
 
 
 class Proxy:
@@ -117,6 +163,7 @@ class Proxy:
         self.taking, self.keeping, self.retrying = (Lane(self) for _ in range(3))
         self._idle: list[Line] = []
         self._is_trim_due = False
+        self._next_purge = now()
         # A crowd of waiters must not keep the loop busy with handshakes.
         self._handshakes = asyncio.Semaphore(4)
 
@@ -138,6 +185,13 @@ class Proxy:
         self._is_trim_due = False
         while len(self._idle) > IDLE_CONNECTIONS:
             self._idle.pop().close()
+
+    def purge(self) -> None:
+        """Closes the idle connections after a refusal, since they may lead to the same proxy."""
+        if now() >= self._next_purge:
+            self._next_purge = now() + TRIAL_PAUSE
+            while self._idle:
+                self._idle.pop().close()
 
     def report(self, error: redis.RedisError) -> None:
         if is_transient(error) and now() >= self._logged_at + LOG_INTERVAL:
@@ -179,12 +233,14 @@ class Proxies:
     def __getitem__(self, index: int) -> Proxy:
         return self._all[index % self.count]
 
-    async def send(self, index: int, line: Line | Bypass, limit: float, words: Callable[[], Words]) -> Any:
+    async def send(self, index: int, line: Line | Route, limit: float, words: Callable[[], Words]) -> Any:
         """Sends a command on a line to the proxy `index`. Raises Unsent or a RedisError."""
         try:
             reply = await line.send(limit, words)
         except (Unsent, redis.RedisError) as error:
             self[index].report(error.error if isinstance(error, Unsent) else error)
+            if is_draining(error) or is_cut_off(error):
+                self[index].purge()
             raise
         self.current = index % self.count
         return reply

@@ -12,7 +12,7 @@ from redis import TimeoutError as RedisTimeoutError
 
 from ._clock import now
 from ._line import Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Claim, Proxies, is_transient
+from ._proxies import RETRY_DELAY, TIMEOUT, Claim, Proxies, is_draining, is_transient
 
 LONGEST_WAIT = 10.0
 LONGEST_SHARED_WAIT = 1.0
@@ -100,6 +100,8 @@ class Acquisition:
         self._orphan: str | None = None
         self._first = proxies.current
         self._failures = 0
+        self._drains = 0
+        """The failures at a proxy that was shutting down. They are routine, and do not use up the attempts."""
         self._give_up = math.inf
 
     async def run(self) -> Grant:
@@ -125,14 +127,16 @@ class Acquisition:
                 grant = await self._attempt(max(0, min(self._give_up - now(), longest)) if queues else 0)
             except RedisError as error:
                 self.last_error, self._failures = error, self._failures + 1
-                if not is_transient(error) or (now() >= self._give_up and self._failures > self._proxies.count):
+                self._drains += is_draining(error)
+                faults = self._failures - self._drains
+                if not is_transient(error) or (now() >= self._give_up and faults > self._proxies.count):
                     raise
                 # A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
-                moves = queues and "shutting down" in str(error)
+                moves = queues and is_draining(error)
                 queues = moves or ("NOQUORUM" in str(error) and self._has_tried_all())
                 is_urgent = moves or now() >= self._give_up + OVERTIME / 2
                 if not is_urgent or self._proxies.count == 1:
-                    await self._proxies.pause(self._failures - 1)
+                    await self._proxies.pause(max(faults - 1, 0))
                 continue
             if grant and now() < grant.until:
                 return grant

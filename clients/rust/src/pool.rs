@@ -5,6 +5,10 @@
 //!
 //! The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
 //! in flight, a command *bypasses* its lane, on a connection of its own too.
+//!
+//! The address may be a balancer's, where a new connection reaches another proxy. So a lane replaces a connection to a
+//! proxy that drains. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection
+//! decides which of the two stays. If the whole set is down, the previous one may be the only one that can be had.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -30,6 +34,8 @@ const TRIM_DELAY: Duration = Duration::from_secs(1);
 const MAX_BYPASSES: usize = 100;
 /// For how long a lane is not bypassed after a bypass has failed to connect.
 const BYPASS_PAUSE: Duration = Duration::from_secs(5);
+/// The minimum time between a lane's trials. If the whole set is down, every connection is refused.
+const TRIAL_PAUSE: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool {
@@ -76,6 +82,9 @@ impl Pool {
         drop(health);
 
         self.proxies[proxy].log(error);
+        if error.is_draining() || error.is_cut_off() {
+            self.proxies[proxy].purge();
+        }
     }
 
     fn on_success(&self, proxy: usize) {
@@ -107,6 +116,7 @@ struct Proxy {
     retrying: Lane,
     idle: Arc<Mutex<Vec<Connection>>>,
     trim: Mutex<Option<JoinHandle<()>>>,
+    next_purge: Mutex<Moment>,
     next_log: Mutex<Moment>,
 }
 
@@ -119,6 +129,7 @@ impl Proxy {
             retrying: Lane::default(),
             idle: Arc::default(),
             trim: Mutex::default(),
+            next_purge: Mutex::new(Moment::now()),
             next_log: Mutex::new(Moment::now()),
         }
     }
@@ -209,20 +220,34 @@ impl Proxy {
         }
     }
 
+    /// Closes the idle connections after a refusal, since they may lead to the same proxy.
+    fn purge(&self) {
+        if is_due(&self.next_purge, TRIAL_PAUSE) {
+            lock(&self.idle).clear();
+        }
+    }
+
     fn log(&self, error: &RequestError) {
-        let mut next_log = lock(&self.next_log);
-        if next_log.has_passed() {
-            *next_log = Moment::now().after(LOG_INTERVAL);
-            drop(next_log);
+        if is_due(&self.next_log, LOG_INTERVAL) {
             tracing::warn!(proxy = %self.endpoint.address(), %error, "a request has failed, and is retried");
         }
     }
 }
 
-/// A shared connection, which is replaced when it fails.
+/// Returns true at most once in each `interval`.
+fn is_due(next: &Mutex<Moment>, interval: Duration) -> bool {
+    let mut next = lock(next);
+    let is_due = next.has_passed();
+    if is_due {
+        *next = Moment::now().after(interval);
+    }
+    is_due
+}
+
+/// A shared connection, which is replaced when it fails or is refused.
 #[derive(Default)]
 struct Lane {
-    dial: Mutex<Arc<Dial>>,
+    dials: Mutex<Dials>,
     claims: Mutex<Claims>,
 }
 
@@ -236,22 +261,68 @@ impl Lane {
         encode: impl FnOnce() -> Cmd,
         timeout: Duration,
     ) -> Result<Value, RequestError> {
-        match self.current().get_or_init(|| Box::pin(endpoint.connect(timeout))).await {
-            Ok(connection) => connection.send(encode, timeout).await.inspect_err(|_| {
-                // Replacing a silent connection closes it, and the proxy then withdraws its late grants.
-                self.current();
-            }),
+        let (dial, connect_timeout) = {
+            let mut dials = lock(&self.dials);
+            dials.replace_failed();
+            (Arc::clone(&dials.current), if dials.is_on_trial() { timeout.min(TIMEOUT) } else { timeout })
+        };
+        let reply = match dial.get_or_init(|| Box::pin(endpoint.connect(connect_timeout))).await {
+            Ok(connection) => connection.send(encode, timeout).await,
             Err(error) => Err(error.clone()),
+        };
+
+        let mut dials = lock(&self.dials);
+        if Arc::ptr_eq(&dial, &dials.current) {
+            match &reply {
+                Ok(_) => dials.on_success(),
+                Err(error) => dials.on_failure(error),
+            }
+        }
+        reply
+    }
+}
+
+/// A lane's connections. One that is replaced closes when its last request has ended.
+#[derive(Default)]
+struct Dials {
+    current: Arc<Dial>,
+    /// The connection to return to, during a trial.
+    previous: Option<Arc<Dial>>,
+    next_trial: Option<Moment>,
+}
+
+impl Dials {
+    fn is_on_trial(&self) -> bool {
+        self.previous.is_some()
+    }
+
+    fn on_success(&mut self) {
+        self.end_trial();
+    }
+
+    fn on_failure(&mut self, error: &RequestError) {
+        if let Some(previous) = self.end_trial() {
+            self.current = previous;
+        } else if error.is_draining() {
+            self.current = Arc::default();
+        } else if error.is_cut_off() && self.next_trial.is_none_or(Moment::has_passed) {
+            self.previous = Some(std::mem::take(&mut self.current));
+        }
+        // Replacing a silent connection closes it, and the proxy then withdraws its late grants.
+        self.replace_failed();
+    }
+
+    fn replace_failed(&mut self) {
+        while self.current.get().is_some_and(|outcome| !outcome.as_ref().is_ok_and(Connection::is_usable)) {
+            self.current = self.end_trial().unwrap_or_default();
         }
     }
 
-    /// Returns the current dial, after replacing one that has failed.
-    fn current(&self) -> Arc<Dial> {
-        let mut dial = lock(&self.dial);
-        if dial.get().is_some_and(|outcome| !outcome.as_ref().is_ok_and(Connection::is_usable)) {
-            *dial = Arc::default();
-        }
-        Arc::clone(&dial)
+    /// Returns the previous connection, if there was a trial.
+    fn end_trial(&mut self) -> Option<Arc<Dial>> {
+        let previous = self.previous.take()?;
+        self.next_trial = Some(Moment::now().after(TRIAL_PAUSE));
+        Some(previous)
     }
 }
 

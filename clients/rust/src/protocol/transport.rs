@@ -65,6 +65,16 @@ impl RequestError {
         self.starts_with(&["NOQUORUM"])
     }
 
+    pub(crate) fn is_draining(&self) -> bool {
+        self.starts_with(&["ERR the proxy is shutting down"])
+    }
+
+    /// Whether too few primaries have answered the proxy. A set that is busy or new is so for every proxy.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let Self::Reply(text) = self else { return false };
+        text.strip_prefix("NOQUORUM ").is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
+    }
+
     /// Whether the proxy may have executed the request, or still may.
     pub(crate) fn is_in_doubt(&self) -> bool {
         matches!(self, Self::Failed(_) | Self::Silent(_))
@@ -92,7 +102,7 @@ impl RequestError {
     /// Whether a retry is known to be worthwhile. An unknown `ERR` is neither transient nor permanent.
     pub(crate) fn is_transient(&self) -> bool {
         if self.starts_with(&["ERR"]) {
-            return self.starts_with(&["ERR max number", "ERR the proxy is shutting down"]);
+            return self.starts_with(&["ERR max number"]) || self.is_draining();
         }
         self.permanent().is_none()
     }

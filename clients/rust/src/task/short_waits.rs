@@ -112,8 +112,15 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
         }
 
         // Even after the deadline, the first proxy gets a second attempt, in case its connection was stale.
-        let shortest = if session.proxies.cycles() == 0 { FIRST_BACKOFF } else { Duration::ZERO };
-        session.fail_over(error, self.deadline.remaining().clamp(shortest, LONGEST_BACKOFF)).await
+        let is_retry_owed = session.proxies.cycles() == 0 || error.is_draining();
+        let shortest = if is_retry_owed { FIRST_BACKOFF } else { Duration::ZERO };
+        session.fail_over(error, self.deadline.remaining().clamp(shortest, LONGEST_BACKOFF)).await?;
+
+        // A refusal by a proxy that is shutting down is routine, and does not use up the attempts.
+        if error.is_draining() && session.proxies.cycles() > 0 {
+            session.proxies.stay();
+        }
+        Ok(())
     }
 }
 

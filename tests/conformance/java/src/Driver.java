@@ -53,6 +53,7 @@ final class Driver {
       var exclusive = LockRequest.of(words[2]).ttl(Duration.ofMillis(Long.parseLong(words[3])));
       request =
           switch (words[4]) {
+            case "once" -> exclusive.waitAtMost(Duration.ZERO);
             case "shared" -> exclusive.shared();
             case "permits" -> exclusive.permits(2);
             default -> exclusive;

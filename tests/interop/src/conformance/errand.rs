@@ -1,5 +1,6 @@
 //! The scenarios for the packages alone: many locks, cancellations, releases, waits, and what errors say.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rand::rngs::StdRng;
@@ -10,6 +11,7 @@ use tokio::time::sleep;
 
 use crate::Stage;
 use crate::driver::Driver;
+use crate::site::restart_behind;
 
 /// A lock that is left behind outlasts every wait of these scenarios.
 const LONG: Duration = Duration::from_secs(600);
@@ -17,6 +19,9 @@ const LONG: Duration = Duration::from_secs(600);
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// Requests that arrive at almost the same time are served in any order.
 const ARRIVAL_GAP: Duration = Duration::from_millis(250);
+const RESTARTS: usize = 10;
+/// After a refusal for lack of a quorum, a package replaces each shared connection at most this often.
+const TRIAL_PAUSE: Duration = Duration::from_secs(1);
 /// How a refused connection reads in each language.
 const REFUSED: [&str; 2] = ["refused", "connect call failed"];
 
@@ -29,10 +34,12 @@ pub(crate) enum Errand {
     ReleaseDuringRestart,
     OrderAfterRestarts,
     SlowVotes,
+    RestartsBehindBalancer,
+    CutOffBehindBalancer,
     Causes,
 }
 
-pub(crate) const ERRANDS: [Errand; 8] = [
+pub(crate) const ERRANDS: [Errand; 10] = [
     Errand::ManyLocks,
     Errand::BusyKey,
     Errand::Cancellations,
@@ -40,6 +47,8 @@ pub(crate) const ERRANDS: [Errand; 8] = [
     Errand::ReleaseDuringRestart,
     Errand::OrderAfterRestarts,
     Errand::SlowVotes,
+    Errand::RestartsBehindBalancer,
+    Errand::CutOffBehindBalancer,
     Errand::Causes,
 ];
 
@@ -54,7 +63,7 @@ struct Scene<'a> {
     authority: Authority,
 }
 
-/// Runs the errands with one package's driver, one after another.
+/// Runs the errands with one package's driver, and returns their cells in the order of [`ERRANDS`].
 pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str, String>> {
     let (primaries, authority, port) = (Fleet::start(Kind::any(), 3).await, Authority::new(), free_port());
     let own = authority.issue("proxy", &["127.0.0.1"]);
@@ -63,21 +72,25 @@ pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str
     let options = options.argument("--listen").argument(listen).await_ready();
     let proxy = Proxy::start(stage.built.join("redlock-proxy"), options).await;
     let (front, secure) = (Relay::start(proxy.address()), Relay::start(format!("127.0.0.1:{port}")));
-    let (mut scene, mut cells) = (Scene { stage, command, primaries, proxy, front, secure, authority }, Vec::new());
-    for errand in ERRANDS {
-        let outcome = match errand {
-            Errand::ManyLocks => scene.many_locks().await,
-            Errand::BusyKey => scene.busy_key().await,
-            Errand::Cancellations => scene.cancellations().await,
-            Errand::CancelledWait => scene.cancelled_wait().await,
-            Errand::ReleaseDuringRestart => scene.release_during_restart().await,
-            Errand::OrderAfterRestarts => scene.order_after_restarts().await,
-            Errand::SlowVotes => scene.slow_votes().await,
-            Errand::Causes => scene.causes().await,
-        };
-        cells.push(outcome.map(|()| "right").map_err(|what| format!("{errand:?}, {command}: {what}")));
-    }
-    cells
+    let mut scene = Scene { stage, command, primaries, proxy, front, secure, authority };
+    let mut outcomes = vec![
+        scene.many_locks().await,
+        scene.busy_key().await,
+        scene.cancellations().await,
+        scene.cancelled_wait().await,
+        scene.release_during_restart().await,
+    ];
+    // These have their own proxies, and mostly wait.
+    let (order, slow_votes, (restarts, cut_off)) =
+        tokio::join!(scene.order_after_restarts(), scene.slow_votes(), async {
+            (scene.restarts_behind_balancer().await, scene.cut_off_behind_balancer().await)
+        });
+    outcomes.extend([order, slow_votes, restarts, cut_off, scene.causes().await]);
+
+    let cell = |(errand, outcome): (Errand, Result<(), String>)| {
+        outcome.map(|()| "right").map_err(|what| format!("{errand:?}, {command}: {what}"))
+    };
+    ERRANDS.into_iter().zip(outcomes).map(cell).collect()
 }
 
 async fn until(limit: Duration, what: &str, mut holds: impl AsyncFnMut() -> bool) -> Result<(), String> {
@@ -91,9 +104,27 @@ async fn until(limit: Duration, what: &str, mut holds: impl AsyncFnMut() -> bool
     Ok(())
 }
 
+/// Takes the lock with the name of the job, and releases it.
+async fn take_and_give(driver: &mut Driver, job: &str, mode: &str) -> Result<(), String> {
+    driver.take(job, job, LONG, mode, LONG).await;
+    driver.expect(job, &["held"]).await?;
+    driver.say(&format!("give {job}")).await;
+    driver.expect(job, &["released"]).await
+}
+
 impl Scene<'_> {
     fn driver(&self) -> Driver {
-        Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", self.front.address()))])
+        self.driver_at(&self.front)
+    }
+
+    fn driver_at(&self, relay: &Relay) -> Driver {
+        Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", relay.address()))])
+    }
+
+    /// Starts a further proxy, which reaches the primaries at `addresses`. A busy machine does not cost it its quorum.
+    async fn patient_proxy(&self, addresses: Vec<String>) -> Proxy {
+        let options = ProxyOptions::new(addresses).set("max_ttl_ms", LONG.as_millis()).set("node_timeout_ms", 900);
+        Proxy::start(self.stage.built.join("redlock-proxy"), options.await_ready()).await
     }
 
     async fn are_free(&self, pattern: &str) -> Result<(), String> {
@@ -132,8 +163,7 @@ impl Scene<'_> {
     /// Readers of one key take, release and renew on separate connections, since one would run their commands in turn.
     async fn busy_key(&self) -> Result<(), String> {
         let front = Relay::start(self.proxy.address());
-        let mut driver =
-            Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", front.address()))]);
+        let mut driver = self.driver_at(&front);
         let jobs: Vec<_> = (0..12).map(|number| number.to_string()).collect();
         let hold_replies = || {
             front.set(Direction::ToClient, Fault::Hold);
@@ -229,15 +259,17 @@ impl Scene<'_> {
         self.are_free("restart").await
     }
 
-    /// Waiters at two proxies keep their order while both restart in turn, and while their `WAIT`s run out.
+    /// Waiters at two proxies keep their order while both restart in turn, and while their `WAIT`s run out. Some have
+    /// both addresses, and some that of a balancer.
     async fn order_after_restarts(&self) -> Result<(), String> {
         let program = self.stage.built.join("redlock-proxy");
         let options = ProxyOptions::new(self.primaries.addresses()).set("max_ttl_ms", LONG.as_millis()).await_ready();
         let mut proxies = [Proxy::start(&program, options.clone()).await, Proxy::start(&program, options).await];
-        let mut drivers = [[0, 1], [1, 0]].map(|order| {
-            let urls = order.map(|index| format!("redis://{}", proxies[index].address())).join(",");
-            Driver::start(self.stage, self.command, &[("PROXIES", &urls)])
-        });
+        let balancer = Relay::start(proxies[0].address());
+        let [first, second, either] =
+            [proxies[0].address(), proxies[1].address(), balancer.address()].map(|it| format!("redis://{it}"));
+        let mut drivers = [format!("{first},{second}"), either, format!("{second},{first}")]
+            .map(|urls| Driver::start(self.stage, self.command, &[("PROXIES", &urls)]));
         let are_waiting = async |[one, other]: &[Proxy; 2], count: usize| {
             let all = async || one.counter("waiters").await + other.counter("waiters").await == count as u64;
             until(TIMEOUT, "all wait", all).await
@@ -245,12 +277,12 @@ impl Scene<'_> {
         let token = self.proxy.command(&["RLOCK", "order", &LONG.as_millis().to_string()]).await.items()[0].text();
         let modes = ["exclusive", "exclusive", "shared", "exclusive", "exclusive"];
         for (job, mode) in modes.iter().enumerate() {
-            drivers[job % 2].take(&job.to_string(), "order", LONG, mode, LONG).await;
+            drivers[job % 3].take(&job.to_string(), "order", LONG, mode, LONG).await;
             are_waiting(&proxies, job + 1).await?;
             sleep(ARRIVAL_GAP).await;
         }
         for index in 0..proxies.len() {
-            proxies[index].upgrade(&program).await;
+            restart_behind(&balancer, &mut proxies, index, &program).await;
             are_waiting(&proxies, modes.len()).await?;
         }
         until(TIMEOUT, "a WAIT has run out", async || proxies[0].counter("wait_expired").await > 0).await?;
@@ -258,8 +290,8 @@ impl Scene<'_> {
         self.proxy.command(&["RUNLOCK", "order", &token]).await;
         // A job that is served too early keeps the lock from the one that is expected.
         for job in 0..modes.len() {
-            drivers[job % 2].expect(&job.to_string(), &["held"]).await?;
-            drivers[job % 2].say(&format!("give {job}")).await;
+            drivers[job % 3].expect(&job.to_string(), &["held"]).await?;
+            drivers[job % 3].say(&format!("give {job}")).await;
         }
         Ok(())
     }
@@ -280,6 +312,102 @@ impl Scene<'_> {
         }
         driver.expect("exclusive", &["held"]).await?;
         driver.expect("shared", &["held"]).await
+    }
+
+    /// Through ten restarts of the proxies behind one address, no call fails, with or without a wait.
+    async fn restarts_behind_balancer(&self) -> Result<(), String> {
+        let program = self.stage.built.join("redlock-proxy");
+        let addresses = self.primaries.addresses();
+        let mut proxies = [self.patient_proxy(addresses.clone()).await, self.patient_proxy(addresses).await];
+        let balancer = Relay::start(proxies[0].address());
+        let mut driver = self.driver_at(&balancer);
+        // A drain keeps the connection on which a lock was taken, and refuses its further requests.
+        driver.take("kept", "rolling:kept", LONG, "exclusive", LONG).await;
+        driver.expect("kept", &["held"]).await?;
+
+        let restarts = Cell::new(0);
+        let restart = async {
+            while restarts.get() < RESTARTS {
+                restart_behind(&balancer, &mut proxies, restarts.get() % 2, &program).await;
+                restarts.set(restarts.get() + 1);
+                sleep(ARRIVAL_GAP).await;
+            }
+        };
+        let call = async {
+            for number in (0..).take_while(|_| restarts.get() < RESTARTS) {
+                let mode = if number % 3 == 2 { "exclusive" } else { "once" };
+                take_and_give(&mut driver, &format!("rolling:{number}"), mode).await?;
+                sleep(ARRIVAL_GAP / 5).await;
+            }
+            Ok::<_, String>(())
+        };
+        tokio::join!(restart, call).1?;
+
+        driver.say("give kept").await;
+        driver.expect("kept", &["released"]).await?;
+        self.are_free("rolling:*").await
+    }
+
+    /// A client leaves a proxy that has no quorum, but only for one that works, and without a storm of connections.
+    async fn cut_off_behind_balancer(&self) -> Result<(), String> {
+        let primaries = Fleet::start(Kind::any(), 3).await;
+        let links: Vec<_> = primaries.addresses().into_iter().map(Relay::start).collect();
+        let named = |addresses: Vec<String>| {
+            addresses
+                .iter()
+                .zip(["a", "b", "c"])
+                .map(|(at, name)| format!("{{address: '{at}', name: {name}}}"))
+                .collect()
+        };
+        let healthy = self.patient_proxy(named(primaries.addresses())).await;
+        let failing = self.patient_proxy(named(links.iter().map(Relay::address).collect())).await;
+        let cut_off = || {
+            links.iter().for_each(Relay::refuse);
+            links.iter().for_each(Relay::cut);
+        };
+        let balancer = Relay::start(failing.address());
+        let mut driver = self.driver_at(&balancer);
+        take_and_give(&mut driver, "first", "exclusive").await?;
+        driver.take("kept", "kept", LONG, "exclusive", LONG).await;
+        driver.expect("kept", &["held"]).await?;
+
+        // Every new connection leads to the same proxy, as when the whole set is down.
+        cut_off();
+        let (began, before) = (Instant::now(), balancer.accepted());
+        let jobs: Vec<_> = (0..40).map(|number| format!("refused:{number}")).collect();
+        for job in &jobs {
+            driver.take(job, job, LONG, "once", LONG).await;
+            sleep(ARRIVAL_GAP / 10).await;
+        }
+        for job in &jobs {
+            driver.expect(job, &["failed"]).await?;
+        }
+        // Go shares two connections where the others share one.
+        let allowed = 2 * (2 + began.elapsed().as_millis() / TRIAL_PAUSE.as_millis());
+        let opened = balancer.accepted() - before;
+        if opened as u128 > allowed {
+            return Err(format!("{opened} connections in {:?}", began.elapsed()));
+        }
+
+        // The quorum returns before the balancer's health check notices, so only the open connections work.
+        balancer.refuse();
+        sleep(TRIAL_PAUSE).await;
+        driver.take("outage", "outage", LONG, "once", LONG).await;
+        driver.expect("outage", &["failed"]).await?;
+        links.iter().for_each(Relay::heal);
+        until(TIMEOUT, "all vote again", async || failing.counter("primaries_voting").await == 3).await?;
+        take_and_give(&mut driver, "returned", "exclusive").await?;
+
+        cut_off();
+        balancer.redirect(healthy.address());
+        balancer.accept();
+        sleep(TRIAL_PAUSE).await;
+        driver.say("give kept").await;
+        driver.expect("kept", &["released"]).await?;
+        take_and_give(&mut driver, "moved", "once").await?;
+        take_and_give(&mut driver, "kept", "exclusive").await?;
+        // The connections to the failing proxy are closed. This command has the only one.
+        until(TIMEOUT, "it has left", async || failing.counter("connected_clients").await <= 1).await
     }
 
     /// A cancellation and a loss name the last error, and so does the log.

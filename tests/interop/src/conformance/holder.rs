@@ -63,18 +63,26 @@ pub(crate) fn shell(stage: &Stage, line: &str) -> Command {
 /// A holder's process, which is ended on drop.
 pub(crate) struct Running {
     pub(crate) holder: &'static Holder,
+    /// The name of its lock.
+    pub(crate) key: String,
     process: Child,
     output: PathBuf,
 }
 
 impl Running {
-    pub(crate) fn start(holder: &'static Holder, stage: &Stage, scenario: &str, variables: &[(&str, String)]) -> Self {
-        let output = stage.folder.join(format!("{scenario}.{}", holder.name));
+    pub(crate) fn start(
+        holder: &'static Holder,
+        key: String,
+        stage: &Stage,
+        scenario: &str,
+        variables: &[(&str, String)],
+    ) -> Self {
+        let output = stage.folder.join(format!("{scenario}.{key}"));
         let file = File::create(&output).expect("a file");
         let mut command = shell(stage, holder.command);
-        command.env("KEY", holder.name).envs(variables.iter().cloned()).process_group(0);
+        command.env("KEY", &key).envs(variables.iter().cloned()).process_group(0);
         let process = command.stdout(file.try_clone().expect("a descriptor")).stderr(file).spawn().expect("it starts");
-        Self { holder, process, output }
+        Self { holder, key, process, output }
     }
 
     /// Returns the Unix time at which each step began.

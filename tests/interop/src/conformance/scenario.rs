@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::Stage;
 use crate::holder::{Holder, Level, Running};
-use crate::site::{Site, restart_in_turn};
+use crate::site::{Site, restart_behind, restart_in_turn};
 
 /// The ttl that the holders use.
 const TTL: Duration = Duration::from_secs(15);
@@ -99,9 +99,13 @@ impl Scenario {
             () = compete(&mut rival, &running, &taken) => {}
         }
         let verdict = |holder: &&Holder| {
-            let Some(index) = running.iter().position(|it| it.holder.name == holder.name) else { return Ok("-") };
-            self.judge(&running[index], taken[index].get().copied())
-                .map_err(|what| format!("{self:?}, {}: {what}\n{}", holder.name, running[index].messages()))
+            let mut word = "-";
+            for (running, taken) in running.iter().zip(&taken).filter(|(it, _)| it.holder.name == holder.name) {
+                word = self
+                    .judge(running, taken.get().copied())
+                    .map_err(|what| format!("{self:?}, {}: {what}\n{}", running.key, running.messages()))?;
+            }
+            Ok(word)
         };
         stage.holders.iter().map(verdict).collect()
     }
@@ -116,21 +120,31 @@ impl Scenario {
             }
     }
 
+    /// With two proxies, each holder that takes a list of them runs twice: with that list, and with one address.
     async fn start_holders(self, stage: &Stage, site: &Site) -> Vec<Running> {
         let has_two = matches!(self, Self::OneOfTwo(_) | Self::RollingRestart);
         let proxies = [site.front.address(), site.proxies[1].address()].map(|address| format!("redis://{address}"));
-        let variables = [
-            ("PROXIES", proxies[..=usize::from(has_two)].join(",")),
-            ("PROXY_PORT", site.front.port().to_string()),
-            ("WAITERS", if self == Self::ManyWaiters { 110 } else { 0 }.to_string()),
-            ("BLOCK_S", if self == Self::BlockedLoop { BEYOND_TTL.as_secs() } else { 0 }.to_string()),
-        ];
+        let variables = |proxies: String| {
+            [
+                ("PROXIES", proxies),
+                ("PROXY_PORT", site.front.port().to_string()),
+                ("WAITERS", if self == Self::ManyWaiters { 110 } else { 0 }.to_string()),
+                ("BLOCK_S", if self == Self::BlockedLoop { BEYOND_TTL.as_secs() } else { 0 }.to_string()),
+            ]
+        };
+        let start =
+            |holder, key, proxies| Running::start(holder, key, stage, &format!("{self:?}"), &variables(proxies));
         let mut running = Vec::new();
         for holder in stage.holders.iter().filter(|holder| self.applies_to(holder)) {
             if self == Self::LongWait {
                 site.rival.command(&["RLOCK", holder.name, &BEYOND_TTL.as_millis().to_string()]).await.items();
             }
-            running.push(Running::start(holder, stage, &format!("{self:?}"), &variables));
+            running.push(start(holder, holder.name.to_owned(), proxies[..=usize::from(has_two)].join(",")));
+            // Python's two holders differ only in their threads, and the CPU is scarce.
+            if has_two && holder.level == Level::Complete && holder.name != "asyncio" {
+                let url = format!("redis://{}", site.balancer.address());
+                running.push(start(holder, format!("{}-behind-balancer", holder.name), url));
+            }
         }
         if self != Self::LongWait {
             first_steps(&running).await;
@@ -145,15 +159,19 @@ impl Scenario {
                 sleep(OUTAGE).await;
                 fault.end(site).await;
             }
-            Self::OneOfTwo(fault) => fault.begin(site).await,
+            Self::OneOfTwo(fault) => {
+                fault.begin(site).await;
+                sleep(fault.balancer_delay()).await;
+                site.balancer.redirect(site.proxies[1].address());
+            }
             Self::LongOutage => {
                 site.proxies[0].pause();
                 sleep(BEYOND_TTL).await;
                 site.proxies[0].resume();
             }
             Self::RollingRestart => {
-                for proxy in &mut site.proxies {
-                    proxy.upgrade(&site.program).await;
+                for index in 0..site.proxies.len() {
+                    restart_behind(&site.balancer, &mut site.proxies, index, &site.program).await;
                 }
                 restart_in_turn(&mut site.primaries, &site.rival).await;
             }
@@ -234,6 +252,15 @@ impl ProxyFault {
         }
     }
 
+    /// Returns how long the balancer goes on sending new connections to the failed proxy.
+    fn balancer_delay(self) -> Duration {
+        match self {
+            // By then, every holder has opened its connections for retries to that proxy too.
+            Self::CutOff => OUTAGE,
+            Self::Restarted | Self::Killed | Self::Frozen => OUTAGE / 2,
+        }
+    }
+
     async fn end(self, site: &mut Site) {
         match self {
             Self::Restarted | Self::Killed => site.proxies[0].restart().await,
@@ -255,7 +282,7 @@ async fn first_steps(running: &[Running]) {
 
 /// A holder that does not renew may have outlived its lock while the slowest of the others was starting.
 async fn break_lock(site: &Site, running: &Running) {
-    let name = running.holder.name;
+    let name = running.key.as_str();
     let found = site.rival.command(&["RINSPECT", name]).await;
     let holder = found.field("holder").expect("a field");
     let is_broken =
@@ -273,7 +300,7 @@ async fn compete(rival: &mut ByteClient, running: &[Running], taken: &[OnceCell<
         for (index, running) in running.iter().enumerate() {
             has_begun[index] = has_begun[index] || !running.steps().is_empty();
             if has_begun[index] && taken[index].get().is_none() {
-                rival.send(&["RLOCK", running.holder.name, "60000"]).await;
+                rival.send(&["RLOCK", &running.key, "60000"]).await;
                 asked.push(index);
             }
         }

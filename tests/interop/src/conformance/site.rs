@@ -1,6 +1,6 @@
 //! Three primaries, two proxies for the holders and one for the rival, with default settings.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use support::{Fleet, Kind, Proxy, ProxyOptions, Relay, eventually};
 
@@ -13,6 +13,8 @@ pub(crate) struct Site {
     pub(crate) proxies: Vec<Proxy>,
     /// Between the holders and their first proxy.
     pub(crate) front: Relay,
+    /// One address for both proxies. It leads to the first, until it is redirected.
+    pub(crate) balancer: Relay,
     /// What `front` may lead to instead.
     pub(crate) dawdler: Dawdler,
     pub(crate) rival: Proxy,
@@ -33,8 +35,15 @@ impl Site {
         let rival = start(primaries.addresses()).await;
         let proxies = vec![start(links.iter().map(Relay::address).collect()).await, start(primaries.addresses()).await];
         let dawdler = Dawdler::start(proxies[0].address()).await;
-        Self { dawdler, front: Relay::start(proxies[0].address()), primaries, links, proxies, rival, program }
+        let [front, balancer] = [proxies[0].address(), proxies[0].address()].map(Relay::start);
+        Self { primaries, links, proxies, front, balancer, dawdler, rival, program }
     }
+}
+
+/// Restarts one of two proxies gracefully. The balancer sends new connections to the other, and keeps the open ones.
+pub(crate) async fn restart_behind(balancer: &Relay, proxies: &mut [Proxy], index: usize, program: &Path) {
+    balancer.redirect(proxies[1 - index].address());
+    proxies[index].upgrade(program).await;
 }
 
 /// Restarts each primary, empty, once the one before votes again.

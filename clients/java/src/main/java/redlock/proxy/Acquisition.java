@@ -51,8 +51,11 @@ final class Acquisition {
   private int proxy;
   private boolean isWaiting;
   private long maxWaitNanos;
-  // Both count from the last reply.
+  // These count from the last reply.
   private int failures;
+  /** The failures at a proxy that was shutting down. They do not use up the attempts. */
+  private int drains;
+
   private RequestException lastError;
 
   Acquisition(Proxies proxies, Cleanup cleanup, LockRequest request, String label) {
@@ -170,6 +173,7 @@ final class Acquisition {
     }
     isWaiting = true;
     failures = 0;
+    drains = 0;
     lastError = null;
   }
 
@@ -182,12 +186,13 @@ final class Acquisition {
 
     lastError = error;
     failures++;
+    drains += error.isDraining() ? 1 : 0;
     proxy = (proxy + 1) % proxies.count();
     // Only a request with WAIT counts late votes.
     isWaiting |= error.isNoQuorum() && failures >= proxies.count();
 
     // The overtime is for one attempt at each proxy, and one more in case of a stale connection.
-    long end = failures > proxies.count() ? deadline : deadline + OVERTIME_NANOS;
+    long end = failures - drains > proxies.count() ? deadline : deadline + OVERTIME_NANOS;
     if (!error.isTransient() || Time.now() >= end) {
       throw new RedlockException("cannot acquire the lock " + request, error);
     }

@@ -38,6 +38,8 @@ final class Connection {
   /** Why it has retired, or null. */
   private volatile RequestException failure;
 
+  private volatile boolean closesWhenIdle;
+
   private final CompletableFuture<Void> ready = new CompletableFuture<>();
   private final CompletableFuture<Void> drained = new CompletableFuture<>();
 
@@ -79,6 +81,12 @@ final class Connection {
     drained.complete(null);
   }
 
+  /** Closes it once all its requests have ended, including the queued ones. */
+  void closeWhenIdle() {
+    closesWhenIdle = true;
+    pump();
+  }
+
   private void onConnect(StatefulRedisConnection<String, String> opened, Throwable error) {
     if (error == null) {
       channel = opened;
@@ -109,6 +117,8 @@ final class Connection {
     }
     if (failure != null && isIdle()) {
       drained.complete(null);
+    } else if (closesWhenIdle && isIdle()) {
+      retire("the connection was replaced");
     }
   }
 
@@ -163,6 +173,6 @@ final class Connection {
   }
 
   private synchronized boolean isIdle() {
-    return inFlight == 0;
+    return inFlight == 0 && queue.isEmpty();
   }
 }

@@ -77,6 +77,9 @@ final class Proxies {
   void onFailure(int index, RequestException error) {
     current.compareAndSet(index % count(), (index + 1) % count());
     at(index).log(error);
+    if (error.isDraining() || error.isCutOff()) {
+      at(index).purge();
+    }
   }
 
   /** Returns the pause before a retry. There is one only after each cycle through the proxies. */

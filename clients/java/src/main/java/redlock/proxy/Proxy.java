@@ -35,10 +35,11 @@ final class Proxy {
   private final Resources resources;
   private final RedisURI uri;
   private final String address;
-  private final Map<Lane, Connection> lanes = new EnumMap<>(Lane.class);
+  private final Map<Lane, SharedConnection> lanes = new EnumMap<>(Lane.class);
   private final Map<Lane, Claims> claims = new EnumMap<>(Lane.class);
   private final Queue<Connection> idle = new LinkedBlockingQueue<>();
   private final AtomicBoolean isTrimDue = new AtomicBoolean();
+  private final AtomicLong nextPurgeAt = new AtomicLong();
   private final AtomicLong nextLogAt = new AtomicLong();
 
   Proxy(Resources resources, RedisURI uri) {
@@ -46,6 +47,7 @@ final class Proxy {
     this.uri = withoutClientInfo(uri);
     this.address = uri.getSocket() != null ? uri.getSocket() : uri.getHost() + ":" + uri.getPort();
     for (Lane lane : Lane.values()) {
+      lanes.put(lane, new SharedConnection(this::open));
       claims.put(lane, new Claims());
     }
   }
@@ -56,28 +58,14 @@ final class Proxy {
     CompletableFuture<Reply> reply =
         isBypass
             ? bypass(lane, command, timeoutNanos)
-            : lane(lane, timeoutNanos).send(command, timeoutNanos);
+            : lanes.get(lane).send(command, timeoutNanos);
     claims.get(lane).endWith(claim, reply);
     return reply;
   }
 
-  /** Returns the lane's connection, after replacing one that has failed. */
+  /** Returns the lane's connection, and opens it if necessary. */
   Connection lane(Lane lane, long timeoutNanos) {
-    Connection previous;
-    Connection next;
-    synchronized (lanes) {
-      previous = lanes.get(lane);
-      if (previous != null && previous.isUsable()) {
-        return previous;
-      }
-      next = new Connection(resources, uri, address, timeoutNanos);
-      lanes.put(lane, next);
-    }
-
-    if (previous != null) {
-      previous.retire("the connection was lost");
-    }
-    return next;
+    return lanes.get(lane).usable(timeoutNanos);
   }
 
   /** Sends a request on its own connection. Cancelling the result leaves the lock's queue. */
@@ -95,7 +83,7 @@ final class Proxy {
           if (error instanceof RequestException failure && failure.isUnconnected()) {
             // The shared connection may still work, as while the name server is down.
             claims.get(lane).pauseBypasses();
-            forward(lane(lane, timeoutNanos).send(command, timeoutNanos), result);
+            forward(lanes.get(lane).send(command, timeoutNanos), result);
             return;
           }
 
@@ -137,14 +125,26 @@ final class Proxy {
     return reply;
   }
 
+  /** Closes the idle connections after a refusal, since they may lead to the same proxy. */
+  void purge() {
+    if (isDue(nextPurgeAt, SharedConnection.TRIAL_PAUSE_NANOS)) {
+      closeIdle(0);
+    }
+  }
+
   void log(RequestException error) {
-    long now = Time.now();
-    long due = nextLogAt.get();
-    if (now >= due && nextLogAt.compareAndSet(due, now + LOG_INTERVAL_NANOS)) {
+    if (isDue(nextLogAt, LOG_INTERVAL_NANOS)) {
       String format = "a request to {0} has failed, and is retried: {1}";
       String reason = error.getMessage().replace(address + ": ", "");
       Resources.LOG.log(Level.WARNING, format, address, reason);
     }
+  }
+
+  /** Returns true at most once in each interval. */
+  private static boolean isDue(AtomicLong nextAt, long intervalNanos) {
+    long now = Time.now();
+    long due = nextAt.get();
+    return now >= due && nextAt.compareAndSet(due, now + intervalNanos);
   }
 
   private Connection borrow(long timeoutNanos) {
@@ -154,6 +154,10 @@ final class Proxy {
       }
       connection.close();
     }
+    return open(timeoutNanos);
+  }
+
+  private Connection open(long timeoutNanos) {
     return new Connection(resources, uri, address, timeoutNanos);
   }
 
@@ -166,7 +170,11 @@ final class Proxy {
 
   private void trim() {
     isTrimDue.set(false);
-    while (idle.size() > IDLE_CONNECTIONS) {
+    closeIdle(IDLE_CONNECTIONS);
+  }
+
+  private void closeIdle(int keep) {
+    while (idle.size() > keep) {
       Connection surplus = idle.poll();
       if (surplus != null) {
         surplus.close();

@@ -14,6 +14,7 @@ final class RequestException extends Exception {
   private static final long serialVersionUID = 1;
   private static final Pattern TRANSIENT =
       Pattern.compile("NOQUORUM|UPSTREAMDOWN|LOADING|ERR (max number|the proxy is shutting down)");
+  private static final Pattern TOO_FEW_ANSWERS = Pattern.compile("NOQUORUM \\d");
   private static final Pattern UNKNOWN_OPTION = Pattern.compile("ERR (wrong number|syntax)");
   private static final Pattern MAX_TTL =
       Pattern.compile("ERR invalid expire time.* (\\d{1,12}) milliseconds");
@@ -74,6 +75,15 @@ final class RequestException extends Exception {
 
   boolean isNoQuorum() {
     return getMessage().startsWith("NOQUORUM");
+  }
+
+  boolean isDraining() {
+    return getMessage().startsWith("ERR the proxy is shutting down");
+  }
+
+  /** Whether too few primaries have answered the proxy. A busy or new set is so for every proxy. */
+  boolean isCutOff() {
+    return TOO_FEW_ANSWERS.matcher(getMessage()).lookingAt();
   }
 
   /** Whether an older proxy does not know one of the request's options. */
