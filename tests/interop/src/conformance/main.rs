@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use futures_util::future::join_all;
-use support::{Fleet, Kind, Proxy, ProxyOptions, Server};
+use support::{Authority, Fleet, Kind, Proxy, ProxyOptions, Server, TIMEOUT, free_port};
 use tokio::sync::{Barrier, Mutex};
 
-use driver::DRIVERS;
+use driver::{DRIVERS, Driver};
 use errand::ERRANDS;
 use holder::{HOLDERS, Holder, shell};
 use scenario::{SCENARIOS, Scenario};
@@ -108,7 +108,26 @@ async fn test_java(stage: &Stage) {
     };
     let commands = ["java @boot3 @junit -c ClientTest -c SpringTest", "java @boot4 @junit -c ClientTest -c SpringTest"];
     join_all(commands.map(&run)).await;
-    run("java @boot4 @junit -c ScaleTest").await;
+    tokio::join!(run("java @boot4 @junit -c ScaleTest"), test_java_name(stage));
+}
+
+/// The Java package finds the one live address of a name, with Lettuce 6 and 7, and checks the certificate for the name.
+async fn test_java_name(stage: &Stage) {
+    let (fleet, authority, port) = (Fleet::start(Kind::any(), 3).await, Authority::new(), free_port());
+    let own = authority.issue("proxy", &["localhost"]);
+    let listen = format!("rediss://127.0.0.2:{port}/?cert_file={}&key_file={}", own.cert_file, own.key_file);
+    let options = ProxyOptions::new(fleet.addresses()).argument("--listen").argument(listen).await_ready();
+    let _proxy = Proxy::start(stage.built.join("redlock-proxy"), options).await;
+    let hosts = "127.0.0.1 localhost\n127.0.0.2 localhost\n127.0.0.3 localhost\n";
+    std::fs::write(stage.folder.join("hosts"), hosts).expect("a file");
+
+    let (url, trusted) = (format!("rediss://localhost:{port}"), authority.ca_file());
+    for boot in ["boot3", "boot4"] {
+        let command = format!("java @{boot} -Djdk.net.hosts.file=hosts Driver");
+        let mut driver = Driver::start(stage, &command, &[("PROXIES", &url), ("SSL_CERT_FILE", &trusted)]);
+        driver.take(boot, boot, TIMEOUT, "exclusive", TIMEOUT).await;
+        driver.expect(boot, &["held"]).await.expect("it reaches the live address");
+    }
 }
 
 /// Runs the packages inside real servers, and the READMEs as they are printed.

@@ -1,7 +1,6 @@
 package redlock.proxy;
 
 import io.lettuce.core.RedisException;
-import io.lettuce.core.RedisURI;
 import io.lettuce.core.api.StatefulRedisConnection;
 import io.lettuce.core.codec.StringCodec;
 import io.lettuce.core.output.ArrayOutput;
@@ -43,12 +42,12 @@ final class Connection {
   private final CompletableFuture<Void> ready = new CompletableFuture<>();
   private final CompletableFuture<Void> drained = new CompletableFuture<>();
 
-  Connection(Resources resources, RedisURI uri, String address, long timeoutNanos) {
+  Connection(Resources resources, Dialer dialer, String address, long timeoutNanos) {
     this.resources = resources;
     this.address = address;
 
     connectWithin(timeoutNanos);
-    resources.connect(uri).whenComplete(this::onConnect);
+    dialer.connect().whenComplete(this::onConnect);
   }
 
   void connectWithin(long nanos) {

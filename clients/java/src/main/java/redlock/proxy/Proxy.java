@@ -33,7 +33,7 @@ final class Proxy {
   }
 
   private final Resources resources;
-  private final RedisURI uri;
+  private final Dialer dialer;
   private final String address;
   private final Map<Lane, SharedConnection> lanes = new EnumMap<>(Lane.class);
   private final Map<Lane, Claims> claims = new EnumMap<>(Lane.class);
@@ -44,7 +44,7 @@ final class Proxy {
 
   Proxy(Resources resources, RedisURI uri) {
     this.resources = resources;
-    this.uri = withoutClientInfo(uri);
+    this.dialer = new Dialer(resources, uri);
     this.address = uri.getSocket() != null ? uri.getSocket() : uri.getHost() + ":" + uri.getPort();
     for (Lane lane : Lane.values()) {
       lanes.put(lane, new SharedConnection(this::open));
@@ -158,7 +158,7 @@ final class Proxy {
   }
 
   private Connection open(long timeoutNanos) {
-    return new Connection(resources, uri, address, timeoutNanos);
+    return new Connection(resources, dialer, address, timeoutNanos);
   }
 
   private void giveBack(Connection connection) {
@@ -180,17 +180,5 @@ final class Proxy {
         surplus.close();
       }
     }
-  }
-
-  /** CLIENT SETINFO would be relayed, and locks must not depend on the upstream. */
-  private static RedisURI withoutClientInfo(RedisURI uri) {
-    RedisURI copy = RedisURI.builder(uri).build();
-    try {
-      copy.setLibraryName("");
-      copy.setLibraryVersion("");
-    } catch (NoSuchMethodError expected) {
-      // Before 6.3, Lettuce does not send it.
-    }
-    return copy;
   }
 }

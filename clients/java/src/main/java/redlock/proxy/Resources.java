@@ -15,10 +15,17 @@ import io.lettuce.core.codec.StringCodec;
 import io.lettuce.core.metrics.CommandLatencyRecorder;
 import io.lettuce.core.protocol.ProtocolVersion;
 import io.lettuce.core.resource.ClientResources;
+import io.lettuce.core.resource.SocketAddressResolver;
 import io.netty.util.HashedWheelTimer;
 import io.netty.util.Timeout;
 import io.netty.util.Timer;
 import io.netty.util.concurrent.DefaultThreadFactory;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.SocketAddress;
+import java.util.Collections;
+import java.util.IdentityHashMap;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -42,11 +49,17 @@ final class Resources {
   final Executor callbacks =
       new ThreadPoolExecutor(0, 1, 1, SECONDS, new LinkedBlockingQueue<>(), daemon("callback"));
 
+  /** Runs each lookup of a name on a thread of its own. */
+  final Executor lookups = task -> daemon("lookup").newThread(task).start();
+
   /** Almost all timeouts are cancelled, which a timing wheel does without waking its thread. */
   private final Timer timer = new HashedWheelTimer(daemon("timer"), TICK_MS, MILLISECONDS);
 
   private final AtomicInteger references = new AtomicInteger(1);
   private final RedisClient lettuce;
+  /** The address for each URI that is being dialed. A URI must keep its name, for TLS. */
+  private final Map<RedisURI, InetAddress> pinned =
+      Collections.synchronizedMap(new IdentityHashMap<>());
 
   Resources(SslOptions tls) {
     lettuce =
@@ -57,6 +70,7 @@ final class Resources {
                 .commandLatencyRecorder(CommandLatencyRecorder.disabled())
                 .threadFactoryProvider(Resources::daemon)
                 .timer(timer)
+                .socketAddressResolver(new PinningResolver())
                 .build());
 
     // HELLO and PING would be relayed, and locks must not depend on the upstream.
@@ -71,12 +85,18 @@ final class Resources {
             .build());
   }
 
-  CompletableFuture<StatefulRedisConnection<String, String>> connect(RedisURI uri) {
+  /** If there is an {@code address}, it replaces Lettuce's own, and the URI must be a new one. */
+  CompletableFuture<StatefulRedisConnection<String, String>> connect(
+      RedisURI uri, InetAddress address) {
+    if (address != null) {
+      pinned.put(uri, address);
+    }
     // Lettuce may block while it loads classes or resolves a name.
     return CompletableFuture.completedFuture(uri)
         .thenComposeAsync(
             target -> lettuce.connectAsync(StringCodec.UTF8, target),
-            lettuce.getResources().eventExecutorGroup());
+            lettuce.getResources().eventExecutorGroup())
+        .whenComplete((connection, error) -> pinned.remove(uri));
   }
 
   /** Runs a task that does not block. */
@@ -113,5 +133,13 @@ final class Resources {
 
   private static ThreadFactory daemon(String name) {
     return new DefaultThreadFactory("redlock-" + name, true);
+  }
+
+  private final class PinningResolver extends SocketAddressResolver {
+    @Override
+    public SocketAddress resolve(RedisURI uri) {
+      InetAddress address = pinned.get(uri);
+      return address == null ? super.resolve(uri) : new InetSocketAddress(address, uri.getPort());
+    }
   }
 }
