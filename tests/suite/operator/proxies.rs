@@ -1,12 +1,14 @@
 //! A restart is allowed only if every proxy can spare a primary, and no failed or older proxy forbids it.
 
+use std::path::Path;
+
 use support::{Fleet, Kind, Proxy, Relay};
 
 use super::primaries;
-use crate::common::{draining, former, patient, relays, start, voters};
+use crate::common::{PROXY, draining, former, patient, relays, start, voters};
 
 /// Starts a proxy that has lost its route to the first primary, which has no fault itself.
-async fn missing_first(binary: impl AsRef<std::path::Path>, routes: &[Relay]) -> Proxy {
+async fn missing_first(binary: impl AsRef<Path>, routes: &[Relay]) -> Proxy {
     let proxy = Proxy::start(binary, patient(routes.iter().map(Relay::address))).await;
     voters(&proxy, 3).await;
     routes[0].refuse();
@@ -20,7 +22,7 @@ async fn another_proxy_that_misses_a_primary_forbids_a_restart() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let asked = start(patient(fleet.addresses())).await;
     let routes = relays(&fleet);
-    let other = missing_first(crate::common::PROXY, &routes).await;
+    let other = missing_first(PROXY, &routes).await;
 
     let refusal = primaries(&asked, &["--wait", "1s"]).await.expect_err("the other proxy would lose its quorum");
     assert!(refusal.contains(&format!(":{}, 2 of 3 vote", other.port())), "{refusal}");
@@ -38,7 +40,7 @@ async fn a_proxy_that_is_frozen_dead_draining_or_of_another_set_forbids_nothing(
     let asked = start(patient(fleet.addresses())).await;
 
     let routes = relays(&fleet);
-    let other = missing_first(crate::common::PROXY, &routes).await;
+    let other = missing_first(PROXY, &routes).await;
     other.pause();
     primaries(&asked, &[]).await.expect("it is frozen");
     other.kill();
@@ -67,6 +69,8 @@ async fn a_proxy_that_awaits_its_upgrade_forbids_nothing() {
     let routes = relays(&fleet);
     let _older = missing_first(former(), &routes).await;
 
+    // Except in `make upgrade`, that proxy is of this build.
+    let can_object = former() == Path::new(PROXY);
     let checked = format!("{:?}", asked.command(&["RPRIMARIES", "CHECK"]).await);
-    assert!(!checked.contains("other_proxy"), "{checked}");
+    assert_eq!(checked.contains("other_proxy"), can_object, "{checked}");
 }
