@@ -133,7 +133,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
         (340_371, "a dead proxy has left a writer's sign behind"),
         (351_894, "a clock step has prolonged a crashed holder's record, and the next holder's granter fails"),
         (364_344, "a proxy's clock stands still between a grant and its reply"),
-        (396_195, "a young proxy whose arrival clock lags serves an owner that lingers at another"),
+        (396_195, "a young proxy whose arrival clock lags serves an owner, and a refill copies a writer's sign"),
         (397_347, "two requests for surplus permits each leave the other's to the first waiter"),
         (398_094, "a waiter whose time is up moves to its owner's previous place"),
         (404_550, "a demoted granter has its new master's data before the next probe"),

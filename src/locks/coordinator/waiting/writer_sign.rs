@@ -14,7 +14,7 @@ use crate::coordinator::acquire::{Attempt, AttemptOptions};
 use crate::coordinator::{AcquireRequest, Coordinator};
 use crate::limits::QUEUE_RETRY_MAX;
 use crate::lock::queue::{CURRENT_PROXIES, OlderNotice};
-use crate::lock::{Moment, Resource, Ttl};
+use crate::lock::{InspectTally, Moment, Quorum, Resource, Ttl};
 use crate::primary::Voters;
 
 /// The writer renews its sign every second.
@@ -84,9 +84,8 @@ impl Coordinator {
         };
         let mut was_found = false;
         loop {
-            let read =
-                self.read_records(&lock.writer_sign(), |seen, it| seen.answered().len() >= it.needed(), Voters::Sound);
-            if read.answer(|records| records.inspect.values().is_empty()).await {
+            let read = self.read_records(&lock.writer_sign(), |seen, _| seen.is_agreement_settled(), Voters::Sound);
+            if read.answer(|records| lacks_sign(&records.inspect, read.quorum)).await {
                 break;
             }
             was_found = true;
@@ -98,4 +97,10 @@ impl Coordinator {
         }
         self.signs.watched().remove(&lock);
     }
+}
+
+/// A refill may have copied a sign to a member that its writer's withdrawal leaves out.
+fn lacks_sign(seen: &InspectTally, quorum: Quorum) -> bool {
+    let signs = seen.values().len();
+    signs == 0 || seen.answered().len() - signs >= quorum.needed()
 }
