@@ -291,7 +291,6 @@ async fn the_locks_of_a_surviving_primary_are_listed_and_named_in_the_plan() {
     fleet[2].command(&["SET", "cached", "page", "EX", "60"]).await;
 
     lose(&mut fleet, 2).await;
-    // Meeting a new server voids the reads in flight.
     eventually(async || proxy.counter("quarantines").await >= 2, "both quarantines").await;
     eventually(async || proxy.info("set_wait").await.is_some(), "the set's wait").await;
     settled(&proxy).await;

@@ -325,7 +325,7 @@ impl Voters {
     pub(crate) fn include(self, reason: &NoVoteReason) -> bool {
         match reason {
             NoVoteReason::InGrace(..) => self != Self::Sound,
-            NoVoteReason::Quarantined(..) => self == Self::All,
+            NoVoteReason::Quarantined(..) | NoVoteReason::MembersChanged => self == Self::All,
             _ => false,
         }
     }
@@ -394,7 +394,8 @@ impl<C: Count> Ballot<C::Vote> for SingleRound<C> {
     }
 
     fn generation(&self) -> Option<u32> {
-        Some(self.quorum.generation())
+        // A read of all members counts no quorum, so a new server voids nothing.
+        (self.with(C::voters) != Voters::All).then(|| self.quorum.generation())
     }
 
     fn voters(&self) -> Voters {
