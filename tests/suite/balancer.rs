@@ -1,4 +1,4 @@
-//! The shipped HAProxy file keeps new clients off a failed proxy, and ends no connection that still works.
+//! The shipped HAProxy file moves clients off a failed proxy, and ends no other connection.
 
 use std::path::Path;
 
@@ -97,7 +97,7 @@ async fn a_shutdown_fails_no_new_connection_and_is_not_cut_short() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_is_cut_off_gets_no_new_connections() {
+async fn a_proxy_that_is_cut_off_loses_its_clients() {
     let balanced = Balanced::start().await;
     let mut client = balanced.connect_to_first().await;
 
@@ -106,7 +106,8 @@ async fn a_proxy_that_is_cut_off_gets_no_new_connections() {
         route.reset();
     }
     eventually(async || balanced.grants_to_all().await, "the check to fail").await;
-    assert_eq!(client.call(&["SET", "cart", "apples"]).await, Value::ok());
+    let is_closed = async || client.try_send_raw("PING\r\n").await.is_err() || client.try_read_reply().await.is_err();
+    eventually(is_closed, "its client to be disconnected").await;
 }
 
 #[tokio::test]
