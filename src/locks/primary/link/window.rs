@@ -30,9 +30,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The rate, in operations per second, that sets the minimum congestion window: this rate times the target queueing
-/// delay, but at least `MIN_WINDOW` operations.
+/// The rate, in operations per second, that sets the minimum congestion window: this rate times the shortest RTT and
+/// the target queueing delay, but at least `MIN_WINDOW` operations.
 const MIN_RATE: u64 = 1_600;
+/// The longest RTT for which the minimum window allows. A new link's RTTs may include other proxies' queues.
+const MIN_RATE_RTT: Duration = Duration::from_millis(60);
 const MIN_WINDOW: usize = 4;
 /// The initial congestion window, in operations. A typical primary executes this many in a few milliseconds, and a slow
 /// one before they time out.
@@ -95,6 +97,8 @@ pub(crate) struct Window {
     base: Option<Baseline>,
     /// The recent round-trip time to the primary, without queueing delay.
     path_rtt: Duration,
+    /// The shortest RTT of this connection. It never rises, so no queue can enlarge the minimum window.
+    shortest_rtt: Duration,
     round: RoundTrip,
     /// Since when the queueing delay at the primary has been above its target; `None` while it is not.
     slow_since: Option<Instant>,
@@ -208,6 +212,7 @@ impl Window {
             target_delay: target_delay(Duration::MAX, false),
             base: None,
             path_rtt: Duration::ZERO,
+            shortest_rtt: Duration::MAX,
             round: RoundTrip::new(now),
             slow_since: None,
             in_slow_start: true,
@@ -267,6 +272,7 @@ impl Window {
     pub(crate) fn answered(&mut self, batch: Answered, now: Instant) {
         let Answered { written, in_flight, one_way_delay } = batch;
         let took = now.duration_since(written).max(Duration::from_micros(1));
+        self.shortest_rtt = self.shortest_rtt.min(took);
         let rtt = i64::try_from(micros(took)).unwrap_or(i64::MAX);
         let sample = Sample { delay: one_way_delay.unwrap_or(rtt), rtt };
         let base = self.base.get_or_insert(Baseline { typical: sample, min_rtt: rtt });
@@ -421,7 +427,8 @@ impl Window {
     /// Returns the minimum congestion window, in thousandths of an operation. Without a minimum, replies that are late
     /// for reasons other than queueing would shrink the window until the primary is idle.
     fn min_size(&self) -> u64 {
-        in_thousandths(MIN_WINDOW).max(MIN_RATE * micros(self.target_delay()) / 1_000)
+        let rtt = self.shortest_rtt.min(MIN_RATE_RTT) + self.target_delay();
+        in_thousandths(MIN_WINDOW).max(MIN_RATE * micros(rtt) / 1_000)
     }
 
     /// Returns the target round-trip time: the network round trip without queueing, plus the target queueing delay.

@@ -292,6 +292,16 @@ fn late_answers_to_a_quiet_link_leave_room_for_a_burst() {
     assert_eq!(window.size(), INITIAL_WINDOW);
 }
 
+/// Another client, such as a refill, keeps the primary busy for a second. A crowd of a hundred arrives meanwhile.
+#[test]
+fn a_distant_crowd_is_served_beside_a_foreign_queue() {
+    let crowd = Load { path_rtt: 60_000, quiet_until: 2_100_000, ..near(100) };
+    let queue = |now| if (2_100_000..4 * SECOND).contains(&now) { 50_000 } else { 0 };
+    let served = serve(&[crowd], 4, same(20), queue).remove(0);
+    // Without a window, each client would get nine replies a second.
+    assert!(served.operations[3] > 700, "{:?}", served.operations);
+}
+
 #[test]
 fn clock_drift_under_load_leaves_the_primary_busy() {
     for path_rtt in [100, 40_000] {
