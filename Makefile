@@ -155,7 +155,7 @@ compatibility: root setup-linux ## the previous release's own tests and packages
 
 .PHONY: torture
 torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, LOAD=, ROUND=, FORMER=, SET=key=value
-	@scripts/tools redis valkey faketime python node go java
+	@scripts/tools redis valkey faketime haproxy python node go java
 	$(CARGO) build --locked --example driver
 	$(CARGO) build --locked --release --bin redlock-proxy
 	$(test_environment) $(CARGO) run --locked --release --package torture -- --minutes $(or $(MINUTES),30) \

@@ -38,6 +38,11 @@ impl Line {
         self.client.as_mut()
     }
 
+    /// Whether it has a connection that the peer has not closed.
+    pub(crate) fn is_open(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| !client.has_ended())
+    }
+
     /// Sends these commands in one write, and returns whether that succeeded.
     pub(crate) async fn send(&mut self, commands: &[Vec<String>]) -> bool {
         let bytes: Vec<u8> = commands.iter().flat_map(|command| encode_command(command)).collect();

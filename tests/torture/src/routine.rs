@@ -2,9 +2,10 @@
 //!
 //! Each round of the [`plan`] has a [`deployment`] of its own, in which [`events`] follow each other as soon as
 //! `primaries --wait` allows. Meanwhile each [`worker`] of the [`load`] competes for a lock, with raw [`commands`] or
-//! through real [`programs`], beside [`crowds`], [`pipelines`] and [`scenes`]. All write their replies to the
-//! [`journal`]. The [`verdicts`] rest on that alone, and [`findings`] reports them.
+//! through real [`programs`], beside [`crowds`], [`pipelines`] and [`scenes`]. Half go through the [`balancer`].
+//! All write their replies to the [`journal`]. The [`verdicts`] rest on that alone, and [`findings`] reports them.
 
+mod balancer;
 mod claim;
 mod commands;
 mod crowds;
@@ -13,6 +14,8 @@ mod events;
 mod findings;
 mod journal;
 mod load;
+#[cfg(target_os = "linux")]
+mod packet_loss;
 mod periods;
 mod pipelines;
 mod plan;

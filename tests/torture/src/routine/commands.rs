@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use support::{Random, Value};
 use tokio::time::{sleep, timeout};
 
+use super::balancer::Balancer;
 use super::claim::Claim;
 use super::journal::{Call, Cause, Journal, Reply, Step};
 use super::verdicts::MAX_DELAY;
@@ -22,18 +23,33 @@ pub(super) struct Commands {
     /// Idle connections, by proxy.
     pool: BTreeMap<usize, Line>,
     addresses: Arc<[String]>,
+    /// If set, this chooses the proxy of each connection.
+    balancer: Option<Arc<Balancer>>,
     journal: Arc<Journal>,
 }
 
 impl Commands {
     pub(super) fn new(addresses: &Arc<[String]>, proxy: usize, journal: &Arc<Journal>) -> Self {
         let line = Line::new(proxy, &addresses[proxy]);
-        Self { line, pool: BTreeMap::new(), addresses: Arc::clone(addresses), journal: Arc::clone(journal) }
+        Self {
+            line,
+            pool: BTreeMap::new(),
+            addresses: Arc::clone(addresses),
+            balancer: None,
+            journal: Arc::clone(journal),
+        }
+    }
+
+    pub(super) fn behind(mut self, balancer: Option<Arc<Balancer>>) -> Self {
+        if let Some(balancer) = &balancer {
+            self.line = Line::new(self.line.proxy, &balancer.address());
+        }
+        Self { balancer, ..self }
     }
 
     /// Moves to that proxy, unless it is failing.
     pub(super) fn prefer(&mut self, proxy: usize) {
-        if self.journal.failure_of(proxy).is_none() {
+        if self.balancer.is_none() && self.journal.failure_of(proxy).is_none() {
             self.move_to(proxy);
         }
     }
@@ -52,8 +68,9 @@ impl Commands {
         }
     }
 
-    /// After a failure, the next call goes to the next proxy.
+    /// After a failure, the next call goes to the next proxy, or over a new connection to the balancer.
     pub(super) async fn call(&mut self, step: Step, claim: &mut Claim) -> Call {
+        self.reconnect().await;
         let sent = self.journal.now();
         let proxy = self.line.proxy;
         let reply = match (step, claim.disconnects_after) {
@@ -71,6 +88,7 @@ impl Commands {
 
     /// Sends the commands for all claims in one write.
     pub(super) async fn pipeline(&mut self, step: Step, claims: &mut [&mut Claim]) -> Vec<Call> {
+        self.reconnect().await;
         let sent = self.journal.now();
         let proxy = self.line.proxy;
         let commands: Vec<_> = claims.iter().map(|claim| claim.command(step, sent)).collect();
@@ -91,8 +109,28 @@ impl Commands {
 
     fn move_to(&mut self, proxy: usize) {
         let proxy = proxy % self.addresses.len();
-        if proxy != self.line.proxy {
+        if self.balancer.is_some() {
+            self.line.leave();
+        } else if proxy != self.line.proxy {
             self.line = Line::new(proxy, &self.addresses[proxy]);
+        }
+    }
+
+    /// As a pool does, it replaces a connection that has been closed since the last command.
+    async fn reconnect(&mut self) {
+        if self.line.is_open() {
+            return;
+        }
+        self.line.leave();
+        let Some(balancer) = &self.balancer else { return };
+
+        let dialed = Instant::now();
+        let client = self.line.opened().await.expect("HAProxy runs").local_address();
+        if let Some(proxy) = balancer.proxy_of(&client, dialed).await {
+            self.line.proxy = proxy;
+        } else {
+            let during = dialed - self.journal.began..self.journal.now();
+            self.journal.entries().refusals.push((during, "the balancer has found no proxy in time".to_owned()));
         }
     }
 
@@ -118,11 +156,11 @@ impl Commands {
     }
 
     async fn send(&mut self, commands: &[Vec<String>]) -> Result<(), Reply> {
-        // As a pool does, it replaces a connection that a restart has closed since the last command.
-        if self.line.opened().await.is_some_and(|connection| connection.has_ended()) {
-            self.line.leave();
+        let timed_out = time_out(&self.journal, self.line.proxy);
+        tokio::select! {
+            is_sent = self.line.send(commands) => if is_sent { Ok(()) } else { Err(Reply::Unsent) },
+            () = timed_out => Err(Reply::Unsent),
         }
-        if self.line.send(commands).await { Ok(()) } else { Err(Reply::Unsent) }
     }
 
     async fn read(&mut self) -> Result<Value, Reply> {

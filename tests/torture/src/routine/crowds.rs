@@ -7,6 +7,7 @@ use support::Random;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::balancer::Balancer;
 use super::claim::Kind;
 use super::commands::Commands;
 use super::deployment::Deployment;
@@ -24,6 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 pub(super) struct Crowds {
     addresses: Arc<[String]>,
+    balancer: Arc<Balancer>,
     journal: Arc<Journal>,
     ttl: Duration,
     poll_interval: Duration,
@@ -35,6 +37,7 @@ impl Crowds {
         let slowdown = if deployment.round.has_many_proxies() { 3 } else { 1 };
         Self {
             addresses: deployment.addresses(),
+            balancer: deployment.balancer(),
             journal: Arc::clone(deployment.journal),
             ttl: deployment.round.ttl,
             poll_interval: slowdown * POLL_INTERVAL.mul_f64(100.0 / deployment.run.load as f64),
@@ -93,11 +96,12 @@ impl Crowds {
     fn worker(&mut self, kind: Kind, lock: &str) -> Worker {
         let home = self.random.below(self.addresses.len());
         let first = self.journal.sound_proxy(home, self.addresses.len());
+        let balancer = self.random.percent(50).then(|| Arc::clone(&self.balancer));
         Worker {
             lock: lock.to_owned(),
             kind,
             ttl: self.ttl,
-            client: Client::Commands(Commands::new(&self.addresses, first, &self.journal)),
+            client: Client::Commands(Commands::new(&self.addresses, first, &self.journal).behind(balancer)),
             role: Role::Racer,
             home,
             random: Random::new(self.random.bits()),

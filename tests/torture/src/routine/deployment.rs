@@ -1,16 +1,18 @@
 //! The servers, proxies and network of one round. Each member has a site, and proxy n is at site n, wrapping around.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use support::{Proxy, ProxyOptions, Relay, Server, ServerOptions};
+use support::{Proxy, ProxyOptions, Relay, Server, ServerOptions, free_port};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::journal::{Cause, Journal};
+use super::balancer::Balancer;
+use super::journal::Journal;
 use super::plan::{LONG_TTL, Round};
-use super::tap::Tap;
+use super::tap::{Tap, Target};
 use crate::run::RunOptions;
 use crate::stepping::SteppingClock;
 
@@ -37,8 +39,9 @@ pub(super) struct Deployment<'a> {
     pub(super) proxy_clocks: Vec<SteppingClock>,
     /// Programs reach each proxy through its tap.
     taps: Vec<Tap>,
-    /// For libraries, which know one address. Each leads to its proxy, or to the next while that one fails.
-    pub(super) balancers: Vec<Relay>,
+    admin_ports: Vec<u16>,
+    /// With the tap in front of it. It starts after the proxies.
+    balancer: Option<(Arc<Balancer>, Tap)>,
     pub(super) members: Vec<Member>,
     pub(super) upstream: Server,
     pub(super) max_ttl: Duration,
@@ -57,7 +60,8 @@ impl<'a> Deployment<'a> {
             proxies: Vec::new(),
             proxy_clocks: (0..round.proxies).map(|_| SteppingClock::new()).collect(),
             taps: Vec::new(),
-            balancers: Vec::new(),
+            admin_ports: (0..round.proxies).map(|_| free_port()).collect(),
+            balancer: None,
             members: Vec::new(),
             upstream,
             max_ttl: 2 * LONG_TTL,
@@ -71,14 +75,29 @@ impl<'a> Deployment<'a> {
         for index in 0..round.proxies {
             let options = deployment.options(index).set("new_set", "at_once").await_ready();
             let proxy = Proxy::start(&run.proxy, options).await;
-            let tap = Tap::start(index, proxy.address(), journal).await;
-            deployment.balancers.push(Relay::start(&tap.address));
-            deployment.taps.push(tap);
+            deployment.taps.push(Tap::start(Target::Proxy(index, proxy.address()), journal).await);
             deployment.proxies.push(proxy);
         }
         deployment.wait_for_primaries(round.proxies - 1, Duration::ZERO).await.expect("a new set becomes ready");
         deployment.configure_jobs();
+        deployment.start_balancer().await;
         deployment
+    }
+
+    async fn start_balancer(&mut self) {
+        let proxies: Vec<_> = self.proxies.iter().map(Proxy::address).zip(self.admin_ports.clone()).collect();
+        let balancer = Arc::new(Balancer::start(&proxies).await);
+        let tap = Tap::start(Target::Balancer(Arc::clone(&balancer)), self.journal).await;
+        self.balancer = Some((balancer, tap));
+    }
+
+    pub(super) fn balancer(&self) -> Arc<Balancer> {
+        Arc::clone(&self.balancer.as_ref().expect("it has started").0)
+    }
+
+    /// Returns the balancer's address for a program.
+    pub(super) fn tapped_balancer(&self) -> SocketAddr {
+        self.balancer.as_ref().expect("it has started").1.address
     }
 
     /// Starts a server at a new site. Proxies list it from their next start.
@@ -100,7 +119,7 @@ impl<'a> Deployment<'a> {
 
     /// Returns the addresses of all proxies for a program, beginning with `first`.
     pub(super) fn tapped_addresses(&self, first: usize) -> Vec<String> {
-        self.taps.iter().cycle().skip(first).take(self.taps.len()).map(|tap| tap.address.clone()).collect()
+        self.taps.iter().cycle().skip(first).take(self.taps.len()).map(|tap| tap.address.to_string()).collect()
     }
 
     pub(super) fn site_of(&self, proxy: usize) -> usize {
@@ -112,23 +131,6 @@ impl<'a> Deployment<'a> {
         let mut arguments = self.primaries(self.round.proxies);
         arguments.push(format!("--set=max_ttl_ms={}", self.max_ttl.as_millis()));
         self.journal.entries().direct_arguments = arguments;
-    }
-
-    /// Call this before the proxy fails.
-    pub(super) fn begin_outage(&self, proxy: usize, cause: Cause) {
-        self.journal.begin_outage(proxy, cause);
-        self.rebalance();
-    }
-
-    pub(super) fn end_outages(&self) {
-        self.journal.end_outages();
-        self.rebalance();
-    }
-
-    fn rebalance(&self) {
-        for (home, balancer) in self.balancers.iter().enumerate() {
-            balancer.redirect(self.taps[self.journal.sound_proxy(home, self.taps.len())].address.clone());
-        }
     }
 
     /// Starts a proxy again, with the current settings.
@@ -183,6 +185,7 @@ impl<'a> Deployment<'a> {
         let options = self.primaries(proxy).into_iter().fold(ProxyOptions::default(), ProxyOptions::argument);
         let options = self.proxy_clocks[proxy]
             .drive(options)
+            .set("admin.listen", format!("127.0.0.1:{}", self.admin_ports[proxy]))
             .set("upstream", self.upstream.address())
             .set("max_ttl_ms", self.max_ttl.as_millis());
         let options = if self.round.has_many_proxies() { options.set("worker_threads", 1) } else { options };

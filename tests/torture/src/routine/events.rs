@@ -8,6 +8,8 @@ use tokio::time::sleep;
 
 use super::deployment::{Deployment, MOVING, Member};
 use super::journal::{Cause, Occurrence};
+#[cfg(target_os = "linux")]
+use super::packet_loss;
 use super::plan::{Client, Event, Operator, Primary, Proxy, SHORT_TTL};
 use super::scenes;
 use super::verdicts::{MAX_DELAY, lifetime};
@@ -53,7 +55,7 @@ impl Deployment<'_> {
             let copying = if may_refill { REFILL_ROUND_TRIPS * self.round.distance } else { Duration::ZERO };
             outcome = self.wait_for_primaries(proxy, copying).await;
         }
-        self.end_outages();
+        self.journal.end_outages();
 
         let member = matches!(event, Event::Primary(_) | Event::Site).then_some(member);
         let waited = self.journal.now().saturating_sub(end);
@@ -104,6 +106,10 @@ impl Deployment<'_> {
             Primary::FailsOver => fail_over(&mut self.members[index]).await,
             Primary::CutOff => impair(routes.iter(), Fault::Stall, span).await,
             Primary::PartlyCutOff => impair(routes.iter().skip(random.below(2)).step_by(2), Fault::Stall, span).await,
+            #[cfg(target_os = "linux")]
+            Primary::DropsPackets => packet_loss::at_ports(&Vec::from_iter(routes.iter().map(Relay::port)), span).await,
+            #[cfg(not(target_os = "linux"))]
+            Primary::DropsPackets => panic!("{failure:?} needs Linux"),
             Primary::ClockSteps => clock.step(Duration::from_millis(random.pick(&[300, 3_000, 400_000]))),
         }
     }
@@ -112,29 +118,37 @@ impl Deployment<'_> {
         match failure {
             Proxy::Restarts => self.restart_proxy(index).await?,
             Proxy::Killed => {
-                self.begin_outage(index, Cause::Crash);
+                self.journal.begin_outage(index, Cause::Crash);
                 self.proxies[index].kill();
                 sleep(span).await;
                 self.bring_back(&[index]).await?;
             }
             Proxy::Freezes | Proxy::FreezesBriefly => {
                 let scenes = scenes::waiting_releases(self, index, span, Vec::new()).await;
-                self.begin_outage(index, Cause::Isolation);
+                self.journal.begin_outage(index, Cause::Isolation);
                 self.proxies[index].pause();
                 self.scenes.spawn(scenes);
                 sleep(span).await;
                 self.proxies[index].resume();
             }
             Proxy::ClockStops => {
-                self.begin_outage(index, Cause::Isolation);
+                self.journal.begin_outage(index, Cause::Isolation);
                 self.proxies[index].pause();
                 sleep(span).await;
                 // Some threads stop later than the first, and their clock must not run backwards.
                 self.proxy_clocks[index].hold_back(span * 19 / 20);
                 self.proxies[index].resume();
             }
+            #[cfg(target_os = "linux")]
+            Proxy::LosesPower => {
+                self.journal.begin_outage(index, Cause::Isolation);
+                packet_loss::power_cut(&self.proxies[index], span).await;
+                self.bring_back(&[index]).await?;
+            }
+            #[cfg(not(target_os = "linux"))]
+            Proxy::LosesPower => panic!("{failure:?} needs Linux"),
             Proxy::CutOff => {
-                self.begin_outage(index, Cause::Isolation);
+                self.journal.begin_outage(index, Cause::Isolation);
                 impair(self.members.iter().map(|member| &member.routes[index]), Fault::Stall, span).await;
             }
         }
@@ -144,7 +158,7 @@ impl Deployment<'_> {
     async fn fail_site(&mut self, site: usize, span: Duration) -> Result<(), String> {
         let proxies: Vec<_> = (0..self.round.proxies).filter(|proxy| self.site_of(*proxy) == site).collect();
         for &proxy in &proxies {
-            self.begin_outage(proxy, Cause::Crash);
+            self.journal.begin_outage(proxy, Cause::Crash);
         }
         for &proxy in &proxies {
             self.proxies[proxy].kill();
@@ -252,7 +266,7 @@ impl Deployment<'_> {
     }
 
     async fn restart_proxy(&mut self, index: usize) -> Result<(), String> {
-        self.begin_outage(index, Cause::Drain);
+        self.journal.begin_outage(index, Cause::Drain);
         self.proxies[index].terminate();
         let status = self.proxies[index].wait_exit().await;
         let log = self.proxies[index].log();
@@ -270,7 +284,7 @@ impl Deployment<'_> {
             self.start_proxy(index).await;
             self.poll(index, &["ping", "--ready"]).await?;
         }
-        self.end_outages();
+        self.journal.end_outages();
         Ok(())
     }
 }

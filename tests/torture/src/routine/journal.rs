@@ -53,7 +53,7 @@ pub(super) struct Outage {
 pub(super) enum Cause {
     Drain,
     Crash,
-    /// It is frozen or cut off.
+    /// It is frozen or cut off, or its host is silent.
     Isolation,
 }
 
@@ -167,6 +167,7 @@ impl Journal {
         lock.calls.push(call.clone());
     }
 
+    /// Call this before the proxy fails.
     pub(super) fn begin_outage(&self, proxy: usize, cause: Cause) {
         self.entries().outages.push(Outage { proxy, cause, during: self.now()..Duration::MAX });
     }

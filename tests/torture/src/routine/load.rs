@@ -125,7 +125,7 @@ impl Crew<'_> {
                 [(Role::Waiter, format!("packages/{}", index / 3)), (Role::Keeper, format!("packages/{language:?}"))]
             {
                 let home = self.next_home();
-                let package = Package::start(language, &deployment.tapped_addresses(home)).await;
+                let package = Package::start(language, &self.next_addresses()).await;
                 self.add(lock, Kind::Plain, role, home, Client::Package(package));
             }
         }
@@ -133,16 +133,30 @@ impl Crew<'_> {
         for library @ [name, ..] in LIBRARIES {
             for _ in 0..RIVALS {
                 let home = self.next_home();
-                let client = Client::Library(Library::start(library, deployment.balancers[home].port()).await);
+                let client = Client::Library(Library::start(library, deployment.tapped_balancer().port()).await);
                 self.add(format!("adopted:{name}/all"), Kind::Adopted, Role::Racer, home, client);
             }
         }
 
-        let home = self.next_home();
-        for (name, via) in [("proxy", Some(home)), ("primary", None)] {
-            self.add("run/all".to_owned(), Kind::Plain, Role::Waiter, home, Client::Run(Run::new(deployment, via)));
-            self.add(format!("run/{name}"), Kind::Plain, Role::Keeper, home, Client::Run(Run::new(deployment, via)));
+        for via in ["proxy", "primary"] {
+            for (role, lock) in [(Role::Waiter, "run/all".to_owned()), (Role::Keeper, format!("run/{via}"))] {
+                let run = Run::new(deployment, (via == "proxy").then(|| self.next_addresses()));
+                self.add(lock, Kind::Plain, role, self.next_home(), Client::Run(run));
+            }
         }
+    }
+
+    /// Returns the addresses for the next program.
+    fn next_addresses(&self) -> Vec<String> {
+        if self.is_next_balanced() {
+            vec![self.deployment.tapped_balancer().to_string()]
+        } else {
+            self.deployment.tapped_addresses(self.next_home())
+        }
+    }
+
+    fn is_next_balanced(&self) -> bool {
+        self.deployment.round.is_balanced(self.workers.len())
     }
 
     fn next_home(&self) -> usize {
@@ -151,7 +165,8 @@ impl Crew<'_> {
 
     fn add_raw(&mut self, lock: String, kind: Kind, role: Role) {
         let home = self.next_home();
-        let commands = Commands::new(&self.deployment.addresses(), home, self.deployment.journal);
+        let balancer = (self.is_next_balanced() && !role.has_pool()).then(|| self.deployment.balancer());
+        let commands = Commands::new(&self.deployment.addresses(), home, self.deployment.journal).behind(balancer);
         self.add(lock, kind, role, home, Client::Commands(commands));
     }
 

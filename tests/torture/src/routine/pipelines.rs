@@ -57,7 +57,8 @@ impl Pipeliner {
     fn new(deployment: &Deployment<'_>, number: usize) -> Self {
         let Deployment { round, journal, .. } = deployment;
         let home = number % round.proxies;
-        let commands = Commands::new(&deployment.addresses(), home, journal);
+        let balancer = round.is_balanced(number).then(|| deployment.balancer());
+        let commands = Commands::new(&deployment.addresses(), home, journal).behind(balancer);
         Self { commands, home, random: Random::stream(!round.seed, number as u64), journal: Arc::clone(journal) }
     }
 

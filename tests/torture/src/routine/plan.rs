@@ -88,6 +88,7 @@ pub(super) enum Primary {
     FailsOver,
     CutOff,
     PartlyCutOff,
+    DropsPackets,
     ClockSteps,
 }
 
@@ -99,6 +100,7 @@ pub(super) enum Proxy {
     FreezesBriefly,
     CutOff,
     ClockStops,
+    LosesPower,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -117,16 +119,17 @@ pub(super) enum Operator {
 }
 
 /// The events that may block a lock until its ttl ends.
-const BLOCKING: [Event; 6] = [
+const BLOCKING: [Event; 7] = [
     Event::Proxy(Proxy::Killed),
     Event::Proxy(Proxy::Freezes),
     Event::Proxy(Proxy::CutOff),
     Event::Proxy(Proxy::ClockStops),
+    Event::Proxy(Proxy::LosesPower),
     Event::Site,
     Event::Client(Client::Crashes),
 ];
 
-const OTHERS: [Event; 18] = [
+const OTHERS: [Event; 19] = [
     Event::Primary(Primary::Restarts),
     Event::Primary(Primary::Killed),
     Event::Primary(Primary::StopsWithData),
@@ -137,6 +140,7 @@ const OTHERS: [Event; 18] = [
     Event::Primary(Primary::FailsOver),
     Event::Primary(Primary::CutOff),
     Event::Primary(Primary::PartlyCutOff),
+    Event::Primary(Primary::DropsPackets),
     Event::Primary(Primary::ClockSteps),
     Event::Proxy(Proxy::Restarts),
     Event::Client(Client::Resets),
@@ -187,6 +191,11 @@ impl Round {
     /// Whether two cores can run its proxies only with one thread each, and with slower crowds.
     pub(super) fn has_many_proxies(&self) -> bool {
         self.proxies > 4
+    }
+
+    /// Whether the client with this number uses the balancer. Every other does, and each proxy keeps direct clients.
+    pub(super) fn is_balanced(&self, client: usize) -> bool {
+        (self.number + client + client / self.proxies).is_multiple_of(2)
     }
 
     /// Replaces the events, and drops the crowds. Any event may block a lock, so the ttl is short.
@@ -259,7 +268,7 @@ fn deal(random: &mut StdRng) -> Vec<(Duration, Vec<Event>)> {
 
     let rolling_restart = [Event::Primary(Primary::Restarts); 3];
     let mut schedules = Vec::new();
-    for (blocking, others) in blocking.chunks(BLOCKING.len() / 2).zip(others.chunks(OTHERS.len() / 2)) {
+    for (blocking, others) in blocking.chunks(BLOCKING.len().div_ceil(2)).zip(others.chunks(OTHERS.len().div_ceil(2))) {
         let (followers, rest) = others.split_at(blocking.len());
         let alternating = blocking.iter().zip(followers).flat_map(|(first, second)| [*first, *second]);
         schedules.push((LONG_TTL, [&rolling_restart, rest].concat()));

@@ -139,8 +139,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(deployment: &Deployment<'_>, via: Option<usize>) -> Self {
-        let proxies = via.map(|first| deployment.tapped_addresses(first));
+    pub(super) fn new(deployment: &Deployment<'_>, proxies: Option<Vec<String>>) -> Self {
         Self { binary: deployment.run.proxy.clone(), proxies, journal: Arc::clone(deployment.journal), job: None }
     }
 

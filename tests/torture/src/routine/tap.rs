@@ -1,11 +1,12 @@
 //! Shows which requests of programs were at a proxy when it failed.
 //!
 //! A program chooses its proxy and retries by itself, so only the wire shows that. A tap forwards the connections to one
-//! proxy, and pairs their requests with the replies. While the proxy is down, it resets new connections.
+//! proxy or to the balancer, and pairs their requests with the replies. It resets those that reach no proxy.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use support::Value;
 use support::resp::parse;
@@ -14,23 +15,30 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
+use super::balancer::Balancer;
 use super::journal::{Cause, Journal};
 
 pub(super) struct Tap {
-    pub(super) address: String,
+    pub(super) address: SocketAddr,
     accepting: JoinHandle<()>,
 }
 
+#[derive(Clone)]
+pub(super) enum Target {
+    /// Its index and address.
+    Proxy(usize, String),
+    Balancer(Arc<Balancer>),
+}
+
 impl Tap {
-    pub(super) async fn start(proxy: usize, target: String, journal: &Arc<Journal>) -> Self {
+    pub(super) async fn start(target: Target, journal: &Arc<Journal>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let address = listener.local_addr().expect("it is bound").to_string();
+        let address = listener.local_addr().expect("it is bound");
         let journal = Arc::clone(journal);
         let accepting = tokio::spawn(async move {
             loop {
                 let (client, _) = listener.accept().await.expect("a connection can be accepted");
-                let connection = Connection { proxy, journal: Arc::clone(&journal), pending: Mutex::default() };
-                tokio::spawn(connection.carry(client, target.clone()));
+                tokio::spawn(target.clone().serve(client, Arc::clone(&journal)));
             }
         });
         Self { address, accepting }
@@ -43,6 +51,28 @@ impl Drop for Tap {
     }
 }
 
+impl Target {
+    async fn serve(self, client: TcpStream, journal: Arc<Journal>) {
+        match self.connect().await {
+            Some((proxy, server)) => {
+                Connection { proxy, journal, pending: Mutex::default() }.carry(client, server).await
+            }
+            None => drop(client.set_zero_linger()),
+        }
+    }
+
+    async fn connect(&self) -> Option<(usize, TcpStream)> {
+        match self {
+            Self::Proxy(index, address) => Some((*index, TcpStream::connect(address).await.ok()?)),
+            Self::Balancer(balancer) => {
+                let dialed = Instant::now();
+                let stream = TcpStream::connect(balancer.address()).await.ok()?;
+                Some((balancer.proxy_of(&stream.local_addr().ok()?.to_string(), dialed).await?, stream))
+            }
+        }
+    }
+}
+
 struct Connection {
     proxy: usize,
     journal: Arc<Journal>,
@@ -51,9 +81,8 @@ struct Connection {
 }
 
 impl Connection {
-    async fn carry(self, mut client: TcpStream, target: String) {
+    async fn carry(self, mut client: TcpStream, mut server: TcpStream) {
         // Socket options fail only on a connection that has ended.
-        let Ok(mut server) = TcpStream::connect(target).await else { return drop(client.set_zero_linger()) };
         let _ = client.set_nodelay(true).and(server.set_nodelay(true));
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();

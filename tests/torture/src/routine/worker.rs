@@ -43,6 +43,13 @@ pub(super) enum Role {
     Actor,
 }
 
+impl Role {
+    /// Whether it keeps connections to several proxies, and chooses one for each command.
+    pub(super) fn has_pool(self) -> bool {
+        matches!(self, Self::Roamer | Self::Bystander | Self::Actor)
+    }
+}
+
 pub(super) struct Worker {
     pub(super) lock: String,
     /// For a program, the kind of raw command that takes the same lock.
@@ -104,7 +111,7 @@ impl Worker {
 
     /// Returns the request if it was granted.
     pub(super) async fn take(&mut self, claim: &mut Claim, wait: Duration) -> Option<Request> {
-        if !self.has_pool()
+        if !self.role.has_pool()
             && let Client::Commands(commands) = &mut self.client
         {
             commands.prefer(self.home);
@@ -137,7 +144,7 @@ impl Worker {
         self.journal.entries().lock(&self.lock).add_hold(Hold { request, grant: claim.grant.clone(), until });
 
         // Across a cut link this may revive the lock, and a reused value would then re-enter it.
-        let may_renew = matches!(self.client, Client::Commands(_)) && !self.has_pool();
+        let may_renew = matches!(self.client, Client::Commands(_)) && !self.role.has_pool();
         if is_released && may_renew && self.random.percent(20) {
             self.call(Step::Revive, claim).await;
         }
@@ -274,10 +281,6 @@ impl Worker {
     fn misbehaviour(&self) -> Option<Misbehaviour> {
         let (misbehaviour, proxy) = self.journal.entries().misbehaviour?;
         (proxy == self.home).then_some(misbehaviour)
-    }
-
-    fn has_pool(&self) -> bool {
-        matches!(self.role, Role::Roamer | Role::Bystander | Role::Actor)
     }
 
     fn renews_itself(&self) -> bool {
