@@ -10,6 +10,7 @@ use crate::schedule::{Event, Ms, Schedule};
 const REUSED: usize = 700;
 const SESSION: usize = 710;
 const OVERRUN: usize = 720;
+const RETAKEN: usize = 730;
 
 /// Adds them to some of the worlds that have three or more members, and two or more proxies for the first set.
 pub(super) fn add(schedule: &mut Schedule) {
@@ -23,7 +24,10 @@ pub(super) fn add(schedule: &mut Schedule) {
         return;
     }
 
-    events.extend(reusing(has_freeze, random).map(|client| (0, Event::Run(client))));
+    events.extend(reusing(random).map(|client| (0, Event::Run(client))));
+    if has_freeze {
+        events.extend((RETAKEN..RETAKEN + 3).flat_map(retaking).map(|client| (0, Event::Run(client))));
+    }
     if setup.is_routine {
         return;
     }
@@ -39,14 +43,12 @@ pub(super) fn add(schedule: &mut Schedule) {
     events.sort_by_key(|(at, _)| *at);
 }
 
-/// Returns the rivals for one lock, and a bystander. A release that waits in a frozen proxy meets its client's next grant
-/// only if that has the same value, which a client that re-enters changes after an error.
-fn reusing(has_freeze: bool, random: &mut Random) -> impl Iterator<Item = Client> + use<> {
+/// Returns the rivals for one lock, and a bystander.
+fn reusing(random: &mut Random) -> impl Iterator<Item = Client> + use<> {
     let worker = Client {
         lock: REUSED,
         kind: Kind::Adopted,
-        code: random
-            .pick(&[Code::Set, Code::Set, Code::Script, Code::Hash, Code::Redisson][..if has_freeze { 3 } else { 5 }]),
+        code: random.pick(&[Code::Set, Code::Set, Code::Script, Code::Hash, Code::Redisson]),
         is_balanced: true,
         reuses_value: true,
         stays_connected: random.percent(70),
@@ -62,6 +64,15 @@ fn reusing(has_freeze: bool, random: &mut Random) -> impl Iterator<Item = Client
 
     let clients = std::iter::repeat_n(worker, random.pick(&[1, 2, 3])).chain([bystander]);
     clients.zip(700..).map(|(client, seed)| Client { seed, ..client })
+}
+
+/// Returns a worker that nearly always holds its lock, and a poller. So a release that has waited in a frozen proxy meets
+/// a later grant with the same value, and the poller shows whether that ends.
+fn retaking(lock: usize) -> [Client; 2] {
+    let client = Client { lock, kind: Kind::Adopted, ttl: SHORTEST_TTL, repeats: 1_000, ..Client::default() };
+    let client = Client { is_balanced: true, stays_connected: true, ..client };
+    let worker = Client { seed: 730, reuses_value: true, hold: (500, 1_500), pause: (0, 20), ..client };
+    [worker, Client { seed: 731, pause: (200, 400), ..client }]
 }
 
 /// A holder renews as its lock expires, and the next holder keeps it for long.
