@@ -56,6 +56,8 @@ pub const BULK_REPAIRS: usize = 1_000;
 pub const REPAIR_RELEASES: usize = 262_144;
 /// How long after its grant a lock is first repaired, by when most are released, and the pause between tries.
 pub const REPAIR_DELAY: Duration = Duration::from_millis(100);
+/// A change of a count that takes longer has its lock rescued, which at 60 ms needs most of the time to its deadline.
+pub const EARLY_RESCUE_DELAY: Duration = Duration::from_millis(190);
 /// For how long after a grant a repair waits for another holder's record to go away.
 pub const REPAIR_RETRY_TIME: Duration = Duration::from_secs(1);
 /// By how much a tombstone outlasts its grant's records, which a slow write may yet prolong.

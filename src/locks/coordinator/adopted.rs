@@ -497,6 +497,7 @@ impl<'a> Execution<'a> {
     }
 
     async fn try_on_grant(&mut self, state: &GrantState, read: &SingleRound<Records>) -> Tried {
+        self.patience.first_held.get_or_insert_with(|| state.latest().clone());
         if let Some(refusal) = self.refusal_by_grant(state) {
             self.note_refusal(state, read.with(|records| records.asked));
             return Ok(unchanged(refusal));
@@ -510,7 +511,7 @@ impl<'a> Execution<'a> {
         }
         let (proposal, evaluated) = match self.evaluate_grant(state) {
             Ok(Some(evaluated)) => match self.proposal_for(&evaluated.change, state)? {
-                Some(_) if !self.is_meant_for(state.latest(), &evaluated.change).await => return Err(OUTDATED),
+                Some(_) if !self.is_meant_for(state.latest(), &evaluated).await => return self.precede(state.latest()),
                 Some(proposal) => (proposal, Some(evaluated)),
                 None if state.is_chosen() => {
                     self.note_refusal(state, read.with(|records| records.asked));
@@ -545,6 +546,18 @@ impl<'a> Execution<'a> {
         let proposed =
             self.coordinator.propose(&self.code.resource, state, Source::Read(read), proposal, start_by).await?;
         self.conclude(proposed, state.latest(), evaluated).await
+    }
+
+    /// Answers a command that may not change the grant of `record`. If it has read an earlier grant too, it takes effect
+    /// between the two, when the key was free.
+    fn precede(&self, record: &AdoptedRecord) -> Tried {
+        let is_earlier = |first: &AdoptedRecord| first.grant() != record.grant() && !first.is_legacy();
+        let was_free = !record.is_legacy() && self.patience.first_held.as_ref().is_some_and(is_earlier);
+
+        match self.evaluate(None) {
+            Ok(on_free) if was_free && on_free.change == KeyChange::Nothing => Ok(unchanged(on_free)),
+            _ => Err(OUTDATED),
+        }
     }
 
     /// Whether the result, which must have no effect, is the same whether or not the take succeeds.
@@ -686,6 +699,10 @@ impl<'a> Execution<'a> {
                 return if self.guard.is_none() && left <= ADOPTED_STALL_TIME { Err(CONTENDED) } else { Ok(false) };
             }
         }
+        if !state.is_idle() && !self.releases {
+            self.coordinator.rescue_from_read_only(&self.code.resource, state.latest(), read);
+        }
+
         // With a long `node_timeout_ms`, the lock could expire during the wait.
         let limit = state.left().unwrap_or_default().max(SafetyBounds::PROMPT);
         if state.is_idle() || self.is_stalled(read, Some(state.latest()), limit) {

@@ -129,6 +129,9 @@ impl Connection for Session {
         if canary == Some(Canary::RepeatedAfterAnEffect) && matches!(served, Some(Err(Unserved::NoQuorum(_)))) {
             served = self.serve(proxy.clone(), self.lock_code(request, watch.clone())).await;
         }
+        if matches!(served, Some(Err(Unserved::Later(reason))) if reason.contains("a new holder")) {
+            with(|world| world.verdict.count("outdated commands"));
+        }
         let is_on_minority = minority_decisions() > before
             && matches!(served, Some(Ok(Served { lock: None, .. })))
             && with(|world| world.may_lack_member(proxy.process, asked));

@@ -61,6 +61,19 @@ fn adopted_keys_are_linearizable() {
     }
 }
 
+/// Between distant sites, the lock often changes hands while a command competes for a ballot.
+#[test]
+fn rivals_alone_outdate_no_command() {
+    for profile in Profile::all().filter(|profile| *profile != Profile::Mixed) {
+        for seed in seeds(10) {
+            let programs = Programs { profile, clients: 5, impatience: 0, ..programs(400, &mut Random::new(seed)) };
+            let schedule = Schedule::new(20_000, [(0, RunPrograms(programs))]).with_proxies(3);
+            let world = play(&schedule.with(|it| (it.seed, it.round_trip) = (seed, (2, 60))));
+            assert_eq!(world.counted("outdated commands"), 0, "{profile:?}, seed {seed}");
+        }
+    }
+}
+
 #[track_caller]
 fn assert_caught(canary: Canary, faults: Faults, profile: Profile) {
     canary.breaks_one_of(Oracle::Linearizability, |seed| schedule(seed, faults, Some(profile)));

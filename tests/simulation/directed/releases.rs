@@ -4,7 +4,7 @@ use super::{HOLDER, ONCE, SESSION, expect, without};
 use crate::clients::{Client, Code, Ending, Kind, Renewal};
 use crate::hosts::{A, ABC, B, C, P0, P1};
 use crate::oracles::Reply;
-use crate::schedule::Event::{Alone, Call, Cut, Freeze, Isolate, Run, Stop};
+use crate::schedule::Event::{Alone, Call, Cut, Freeze, Isolate, RefuseWrites, Run, Stop};
 use crate::schedule::How::Wipe;
 use crate::schedule::{EVER, Event, Ms, Schedule};
 use crate::world::World;
@@ -107,6 +107,20 @@ fn a_reentry_is_in_time_although_a_granter_freezes_after_the_race() {
         let worker = Client { seed, code: Code::Redisson, reenters: true, is_balanced: true, ..WORKER };
         let schedule = Schedule::new(6_000, [(0, rival.clone()), (0, Run(worker)), (1 + round_trip, Isolate(B, EVER))]);
         let schedule = schedule.with(|it| (it.is_routine, it.round_trip) = (true, (round_trip, round_trip)));
+        expect(&schedule, |world| world.held() == 1 && world.lost() == 0);
+    }
+}
+
+/// The refusals begin during each step of a re-entry, of a reader's confirmation, and of the repair.
+#[test]
+fn a_reentry_is_in_time_although_a_granter_refuses_writes() {
+    for seed in 0..120 {
+        let rival = Call(C, "SET lock#0 0123456789012345678901234567890123456789 PX 300");
+        let worker = Client { seed, code: Code::Hash, reenters: true, is_balanced: true, ..WORKER };
+        let reader = Client { seed: 1_000, only_reads: true, repeats: 100, pause: (50, 150), ..worker };
+        let events = [(0, rival), (0, Run(worker)), (0, Run(reader)), (60 + 6 * seed, RefuseWrites(B, EVER))];
+        let schedule = Schedule::new(5_000, events).with_proxies(3);
+        let schedule = schedule.with(|it| (it.seed, it.is_routine, it.round_trip) = (seed, true, (60, 60)));
         expect(&schedule, |world| world.held() == 1 && world.lost() == 0);
     }
 }

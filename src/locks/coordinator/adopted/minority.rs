@@ -20,17 +20,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::proposal::Proposed;
+use super::proposal::{Proposed, Source};
 use super::{Execution, OUTDATED, Tried, unchanged};
 use crate::adopt::{Evaluated, HeldKey, KeyChange, LockCode};
 use crate::coordinator::Coordinator;
 use crate::coordinator::acquire::contest::record_id;
 use crate::coordinator::keeping::repair::{Repairable, complete_or};
 use crate::coordinator::reads::Records;
-use crate::limits::REPAIR_DELAY;
-use crate::lock::{
-    AdoptedRecord, InspectTally, KeyState, Moment, NodeSet, Quorum, Reading, Resource, Revision, SafetyBounds,
-};
+use crate::limits::{EARLY_RESCUE_DELAY, REPAIR_DELAY};
+use crate::lock::{AdoptedRecord, InspectTally, KeyState, Moment, Quorum, Resource, Revision, SafetyBounds};
 use crate::primary::{LockNode, SingleRound, Voters};
 
 /// The grants that a command has found on a minority.
@@ -68,29 +66,45 @@ impl Coordinator {
         Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() }.rescue();
     }
 
-    /// Runs beside a change of a count, which has no time to wait for a silent member before its rescue begins.
+    /// A proposal would show the same need, but only after it has waited for the promises that such members keep.
+    pub(super) fn rescue_from_read_only(
+        self: &Arc<Self>,
+        resource: &Resource,
+        record: &AdoptedRecord,
+        read: &SingleRound<Records>,
+    ) {
+        let refusing = self.nodes(read.quorum).filter(|(_, node)| node.refuses_writes()).map(|(id, _)| id).collect();
+        if Source::Read(read).is_in_every_quorum(refusing, record) {
+            self.rescue(resource, record);
+        }
+    }
+
+    /// Runs beside a change of a count, which has no time to find out that a member has failed before its rescue begins.
     pub(super) async fn rescue_early(self: &Arc<Self>, code: &LockCode) -> Infallible {
         let is_silent = |node: &dyn LockNode| node.round_trip().is_none() || node.silent_for() >= REPAIR_DELAY;
+        // A member that refuses writes is not silent.
+        let latest = Some(self.clock.now().after(EARLY_RESCUE_DELAY));
         sleep(REPAIR_DELAY).await;
-        while !self.nodes(self.quorum()).any(|(_, node)| is_silent(node.as_ref())) {
+        while !self.is_past(latest) && !self.nodes(self.quorum()).any(|(_, node)| is_silent(node.as_ref())) {
             sleep(REPAIR_DELAY / 2).await;
         }
 
-        let has_quorum = |seen: &InspectTally, quorum: Quorum| seen.answered().len() >= quorum.needed();
-        let read = self.read_records(&code.resource, has_quorum, Voters::Sound);
-        let reading = read.answer(|records| Reading::of(&records.inspect, read.quorum, NodeSet::ALL)).await;
-
-        if let Reading::OnMinority(grants) = reading {
-            for (record, _) in grants {
-                let held = HeldKey::by_value(Bytes::copy_from_slice(record.value()), 1);
-                let evaluated = code.evaluate(Some(&held), self.wall_clock_ms());
-                if evaluated.is_ok_and(|it| matches!(it.change, KeyChange::Overwrite(..))) {
-                    self.rescue(&code.resource, &record);
-                }
+        let read = self.read_records(&code.resource, |seen, quorum| !exposed(seen, quorum).is_empty(), Voters::Sound);
+        for record in read.answer(|records| exposed(&records.inspect, read.quorum)).await {
+            let held = HeldKey::by_value(Bytes::copy_from_slice(record.value()), 1);
+            let evaluated = code.evaluate(Some(&held), self.wall_clock_ms());
+            if evaluated.is_ok_and(|it| matches!(it.change, KeyChange::Overwrite(..))) {
+                self.rescue(&code.resource, &record);
             }
         }
         pending().await
     }
+}
+
+/// Returns the grants that may be held, but on no more than a bare majority.
+fn exposed(seen: &InspectTally, quorum: Quorum) -> Vec<AdoptedRecord> {
+    let is_exposed = |record: &AdoptedRecord| KeyState::lacking(seen, quorum, record).len() + 1 >= quorum.denying();
+    KeyState::candidates(seen, quorum).into_iter().map(|(record, _)| record).filter(is_exposed).collect()
 }
 
 impl Execution<'_> {
@@ -213,7 +227,7 @@ impl Execution<'_> {
         read: &SingleRound<Records>,
         evaluated: Evaluated,
     ) -> Tried {
-        if !self.is_meant_for(record, &evaluated.change).await {
+        if !self.is_meant_for(record, &evaluated).await {
             return Err(OUTDATED);
         }
         self.start_by(evaluated.count_change)?;

@@ -110,7 +110,7 @@ impl Source<'_> {
 
     /// Whether the other members that have the grant of `record` are no quorum, as when it is on a bare majority. Every
     /// later proposal then adopts what `members` have accepted.
-    fn is_in_every_quorum(self, members: NodeSet, record: &AdoptedRecord) -> bool {
+    pub(super) fn is_in_every_quorum(self, members: NodeSet, record: &AdoptedRecord) -> bool {
         let Self::Read(read) = self else { return false };
         let lacking = read.with(|records| KeyState::lacking(&records.inspect, read.quorum, record));
         !members.is_empty() && members.union(lacking).len() >= read.quorum.denying()
