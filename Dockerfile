@@ -13,7 +13,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && cp target/release/redlock-proxy /usr/local/bin/
 
 # ---- run
-# The Helm chart uses this image's shell and `sleep`.
+# The Helm chart uses this image's bash, coreutils and `getent`.
 FROM debian:13.1-slim
 LABEL org.opencontainers.image.title="redlock-proxy" \
       org.opencontainers.image.description="A Redis-protocol proxy that adds Redlock semantics: RLOCK, RUNLOCK and REXTEND over a quorum of primaries" \

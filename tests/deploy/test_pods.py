@@ -1,13 +1,14 @@
 """The pods of the chart and the sidecar run as their manifests describe them, and their probes tell the truth."""
 
 import re
+import signal
 import subprocess
 import tempfile
 import unittest
 from pathlib import Path
 
 import yaml
-from cluster import Cluster, eventually
+from cluster import Cluster, eventually, ip
 from helm import ROOT, Release
 
 PASSWORD = "p@ss/w%rd, \"$x\" #1"
@@ -88,6 +89,32 @@ class Pods(unittest.TestCase):
         # Every primary has lost its data, and the lock is still held.
         self.assertEqual(ask(lagging, "RLOCK", "job", "60000"), [""])
         self.assertEqual(ask(lagging, "RUNLOCK", "job", token), ["1"])
+
+    def test_failed_proxy_gets_clients_only_as_the_last_resort(self):
+        server = {"image": "redis", "args": ["redis-server", "--save", "", "--protected-mode", "no"]}
+        data = self.cluster().start("upstream", {"spec": {}}, server)
+        for upstream in [{"upstream": f"{data.address}:6379"}, {}]:
+            _, cluster, [failing, other], primaries = self.install({"config": {"new_set": "at_once", **upstream}}, 2)
+            for pod in [failing, other]:
+                eventually(lambda: pod.get("/ready", "admin") and pod.passes("readinessProbe"), "a quorum")
+            # Of the 5 s in which new connections must work again, a proxy needs 2 s to notice silent primaries.
+            probe = failing.container["readinessProbe"]
+            self.assertLess(probe["periodSeconds"] * probe["failureThreshold"], 3)
+
+            for primary in primaries:
+                ip(f"-n {primary.network} route add blackhole {failing.address}")
+            eventually(lambda: not failing.passes("readinessProbe"), "the proxy that is cut off to leave")
+            other.wait_for("readinessProbe")
+
+            for primary in primaries:
+                cluster.delete(primary)
+            eventually(lambda: not other.get("/ready?for=holders", "admin"), "the outage to be noticed")
+            self.assertEqual([pod.passes("readinessProbe") for pod in [failing, other]], [bool(upstream)] * 2)
+            if upstream:
+                self.assertEqual(ask(failing, "SET", "cart", "apples"), ["OK"])
+                other.process.send_signal(signal.SIGSTOP)
+                self.assertEqual([pod.passes("readinessProbe") for pod in [failing, other]], [True, False])
+            cluster.close()
 
     def test_locks_survive_a_restart_of_all_pods_with_persistence(self):
         dragonfly = {"enabled": True, "persistence": {"enabled": True}}

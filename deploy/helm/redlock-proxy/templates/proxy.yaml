@@ -61,12 +61,23 @@ spec:
           # Never /ready: a restart does not help a proxy that waits for its primaries.
           livenessProbe:
             httpGet: {path: /live, port: admin}
-          # A proxy that cannot grant locks gets no clients, unless it also relays ordinary commands, or holders need it
-          # after a data loss. It must return quickly after an outage, while their validity lasts.
+          # A proxy that cannot grant locks gets no clients, unless ordinary commands or, after a data loss, holders need
+          # it. It must leave and return quickly, while their validity lasts.
           readinessProbe:
-            httpGet: {path: {{ if .Values.config.upstream }}/live{{ else }}"/ready?for=holders"{{ end }}, port: admin}
+            {{- if .Values.config.upstream }}
+            exec:
+              command:
+                - bash
+                - -c
+                - | {{- .Files.Get "files/serves.bash" | trim | nindent 18 }}
+                - serves
+                - {{ $name }}-admin.{{ .Release.Namespace }}.svc
+            timeoutSeconds: 5
+            {{- else }}
+            httpGet: {path: "/ready?for=holders", port: admin}
+            {{- end }}
             periodSeconds: 1
-            failureThreshold: 15
+            failureThreshold: 2
           lifecycle:
             preStop:
               # Clients keep arriving until every node has learned that this pod is terminating.
