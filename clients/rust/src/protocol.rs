@@ -15,7 +15,7 @@ mod transport;
 
 pub use redis::Value;
 
-pub use self::acquisition::{Acquisition, Owners, Strategy};
+pub use self::acquisition::{Acquisition, Owners, Strategy, short_wait};
 pub use self::command::{Command, Grant};
 pub use self::holding::{Holding, HoldingStep, JobStep, JobTimes, MARGIN, MIN_TTL, StopCause};
 pub use self::renewal::{Event, HeldLock};

@@ -2,10 +2,10 @@
 
 use std::process::Stdio;
 
-use support::{Kind, unique_key};
+use support::{Kind, Relay, eventually, unique_key};
 use tokio::process::Command;
 
-use super::{Ended, cut_off, output, rig};
+use super::{Ended, another_proxy, cut_off, output, rig};
 use crate::common::{LONGEST_TTL, PROXY, Rig, granted};
 
 async fn ran(words: &[&str], url: &str) -> Ended {
@@ -65,4 +65,33 @@ async fn all_subcommands_skip_a_proxy_without_a_quorum() {
     }
     let alone = ran(&["run", "--wait", "1s", &key, "true"], &isolated.proxy.address()).await;
     assert_eq!((alone.status, alone.errors.contains("NOQUORUM")), (Some(69), true), "{alone:?}");
+}
+
+#[tokio::test]
+async fn one_address_is_retried_until_the_balancer_notices() {
+    let rig = rig().await;
+    let isolated = Rig::shared_relayed(Kind::all()[0], 3, &[]).await;
+    cut_off(&isolated).await;
+    let frozen = another_proxy(rig).await;
+    frozen.pause();
+
+    let succeeds = async |words: &[&str], failed: &str, failures: usize| {
+        let balancer = Relay::start(failed);
+        let address = balancer.address();
+        let notice = async {
+            eventually(async || balancer.accepted() >= failures, "the attempts").await;
+            balancer.redirect(rig.proxy.address());
+        };
+        let (ran, ()) = tokio::join!(ran(words, &address), notice);
+        assert_eq!(ran.status, Some(0), "{words:?} at {failed}: {ran:?}");
+        ran.output
+    };
+    for failed in ["127.0.0.1:1", &isolated.proxy.address()] {
+        let key = unique_key("whom");
+        let token = succeeds(&["lock", &key], failed, 3).await;
+        for words in [["extend", &key, &token], ["unlock", &key, &token], ["run", &key, "true"]] {
+            succeeds(&words, failed, 3).await;
+        }
+    }
+    succeeds(&["run", "--ttl", "10s", &unique_key("whom"), "true"], &frozen.address(), 1).await;
 }

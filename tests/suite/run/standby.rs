@@ -102,3 +102,28 @@ async fn a_standby_never_leaves_the_queue_of_a_healthy_proxy() {
     assert_eq!(output(writer).await.status, Some(0));
     granted(&reader.read_reply().await);
 }
+
+/// The relay keeps its connection to the proxy, as a balancer does.
+#[tokio::test]
+async fn a_standby_whose_host_vanishes_leaves_the_queue() {
+    let proxy = &rig().await.proxy;
+    let balancer = Relay::start(proxy.address());
+    let standby = Standby::start(&[balancer.address()], proxy).await;
+    balancer.set_both(Fault::BlackHole);
+    queued(proxy, &standby.key, 0).await;
+}
+
+#[tokio::test]
+async fn a_standby_keeps_its_place_from_one_wait_to_the_next() {
+    let proxy = another_proxy(rig().await).await;
+    let standby = Standby::start(&[proxy.address()], &proxy).await;
+    let mut later = proxy.connect().await;
+    later.send(&["RLOCK", &standby.key, "60000", "WAIT", "60000"]).await;
+    eventually(async || proxy.counter("wait_expired").await > 0, "a WAIT to run out").await;
+    queued(&proxy, &standby.key, 2).await;
+
+    proxy.command(&["RUNLOCK", &standby.key, &standby.token]).await;
+    eventually(async || proxy.counter("wait_granted").await > 0, "a grant").await;
+    let found = proxy.command(&["RINSPECT", &standby.key]).await;
+    assert!(found.field("owner").is_some_and(|owner| !owner.is_null()), "{found:?}");
+}

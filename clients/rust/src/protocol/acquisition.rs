@@ -17,6 +17,14 @@ use super::time::{Moment, random};
 use super::transport::{RequestError, Transport};
 use crate::{Error, Lock};
 
+/// Returns the longest `WAIT` for a lock with this ttl.
+///
+/// A balancer may keep the connections of a host that has vanished. Its waiters must leave the queue by themselves, or
+/// each would be granted the lock in turn, and block it for a ttl.
+pub fn short_wait(ttl: Duration) -> Duration {
+    (ttl / 4).min(Duration::from_secs(10))
+}
+
 /// How an [`Acquisition`] tells a proxy that makes it wait from one that has failed: both are silent.
 #[expect(async_fn_in_trait, reason = "no caller is generic over a strategy that must be `Send`")]
 pub trait Strategy<T> {

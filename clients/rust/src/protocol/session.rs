@@ -5,22 +5,28 @@ use std::time::Duration;
 use redis::Value;
 
 use super::command::Command;
-use super::rotation::Rotation;
+use super::rotation::{FIRST_BACKOFF, Rotation};
 use super::time::Moment;
 use super::transport::{Call, RequestError, Transport};
 use crate::Error;
+
+/// The longest pause between the retries that look for another proxy behind the same address.
+const REDIAL_BACKOFF: Duration = Duration::from_millis(500);
 
 /// A transport, and its current proxy.
 pub struct Session<T> {
     pub transport: T,
     pub proxies: Rotation,
+    /// When a balancer will have noticed a failed proxy. Whatever a request's deadline, such a failure is retried until
+    /// an attempt has begun after this. It is `None` from then on.
+    pub redials_until: Option<Moment>,
     /// Whether a failed attempt of the last [`request`](Self::request) may have had its effect.
     pub(crate) has_repeated: bool,
 }
 
 impl<T: Transport> Session<T> {
     pub fn new(transport: T, proxies: Rotation) -> Self {
-        Self { transport, proxies, has_repeated: false }
+        Self { transport, proxies, redials_until: None, has_repeated: false }
     }
 
     /// Sends `command` until a proxy decides it: to every proxy once, and then with backoff until `deadline`.
@@ -48,7 +54,16 @@ impl<T: Transport> Session<T> {
         if let Some(permanent) = error.permanent() {
             return Err(permanent);
         }
-        if self.proxies.fail_over(time_left).await { Ok(()) } else { Err(Error::Unavailable(error.to_string())) }
+
+        let redial_time = match self.redials_until {
+            Some(until) if error.is_proxy_failure() => until.remaining().clamp(FIRST_BACKOFF, REDIAL_BACKOFF),
+            _ => Duration::ZERO,
+        };
+        if !self.proxies.fail_over(time_left.max(redial_time)).await {
+            return Err(Error::Unavailable(error.to_string()));
+        }
+        self.redials_until.take_if(|until| until.has_passed());
+        Ok(())
     }
 
     /// Returns the transport, with any connection that it has to the current proxy, and continues with a fork.

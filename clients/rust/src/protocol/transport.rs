@@ -75,6 +75,11 @@ impl RequestError {
         text.strip_prefix("NOQUORUM ").is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
     }
 
+    /// Whether the cause may be one proxy, rather than the request or the set.
+    pub(crate) fn is_proxy_failure(&self) -> bool {
+        !matches!(self, Self::Reply(_)) || self.is_draining() || self.is_cut_off()
+    }
+
     /// Whether the proxy may have executed the request, or still may.
     pub(crate) fn is_in_doubt(&self) -> bool {
         matches!(self, Self::Failed(_) | Self::Silent(_))

@@ -12,10 +12,9 @@ use tokio::time::sleep;
 use super::{Dismissal, SILENCE, release};
 use crate::client::OVERTIME;
 use crate::pool::{Pool, TIMEOUT};
-use crate::protocol::{Command, FIRST_BACKOFF, Grant, Moment, RequestError, Rotation, Session, Strategy};
+use crate::protocol::{Command, FIRST_BACKOFF, Grant, Moment, RequestError, Rotation, Session, Strategy, short_wait};
 use crate::{Client, Error, Lock};
 
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// A read lock cannot be taken back, so a cancelled reader has to let its `WAIT` run out.
 const LONGEST_SHARED_WAIT: Duration = Duration::from_secs(1);
 /// A proxy may need this long to settle a race, or to count late votes.
@@ -59,8 +58,8 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
     }
 
     async fn start_waiting(&mut self, _: &mut Session<Arc<Pool>>, _: Option<&RequestError>) {
-        let longest = if self.lock.is_shared { LONGEST_SHARED_WAIT } else { LONGEST_WAIT };
-        self.max_wait = longest.min(self.lock.ttl / 4);
+        let wait = short_wait(self.lock.ttl);
+        self.max_wait = if self.lock.is_shared { wait.min(LONGEST_SHARED_WAIT) } else { wait };
     }
 
     fn cleanup_timeout(&self, proxies: Rotation) -> Duration {

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use redlock_proxy_client::protocol::{
     Acquisition, Command, HeldLock, JobTimes, Moment, Owners, RequestError, Rotation, Strategy, Transport as _, Value,
+    short_wait,
 };
 use redlock_proxy_client::{Error, Lock};
 use tokio::time::sleep;
 
-use super::client::{Failure, Link, LockClient, current, now, value};
+use super::client::{Connection, Failure, Link, LockClient, current, now, value};
 use super::liveness::Probes;
 use super::options::RequestArgs;
 use crate::cli::args::shown;
@@ -47,6 +48,11 @@ impl Request<'_> {
             None => lock,
         }
     }
+
+    fn max_wait(&self) -> Duration {
+        // A proxy in this process cannot outlive its waiter.
+        if self.is_direct { Duration::MAX } else { short_wait(self.times.ttl) }
+    }
 }
 
 /// Acquires the lock, waiting and retrying for up to `--wait`. Calls `on_wait` once with a message that names
@@ -58,7 +64,7 @@ pub(super) async fn take(
 ) -> Result<HeldLock<Link>, Failure> {
     let wait = request.options.wait.unwrap_or_default();
     if !request.names_holder {
-        return retry(client, request, Duration::MAX, on_wait).await;
+        return retry(client, request, request.max_wait(), on_wait).await;
     }
     if !request.is_direct || wait.is_zero() {
         // Only a request without `WAIT` shows that the lock is held before the wait is over.
@@ -75,7 +81,7 @@ pub(super) async fn take(
     };
     tokio::select! {
         biased;
-        taken = retry(client, request, Duration::MAX, &on_wait) => taken,
+        taken = retry(client, request, request.max_wait(), &on_wait) => taken,
         never = name_holder => never,
     }
 }
@@ -91,7 +97,7 @@ async fn retry(
     let lock = &request.lock();
     let deadline = now().after(request.options.wait.unwrap_or_default());
     let probes = Probes::new(request.times.ttl, client.proxies);
-    let mut strategy = ProbedWait { request, lock, deadline, max_wait, probes, checked: None, on_wait };
+    let mut strategy = ProbedWait { request, lock, deadline, max_wait, probes, watched: None, on_wait };
 
     // A mere label gets a random suffix, or two processes with the same label would take the lock over from each other.
     let label = label(request);
@@ -104,15 +110,15 @@ async fn retry(
     }
 }
 
-/// Waits with one long `WAIT`, while [`Probes`] watch the proxy.
+/// Waits with a series of `WAIT`s, while [`Probes`] watch the proxy.
 struct ProbedWait<'a, F> {
     request: &'a Request<'a>,
     lock: &'a Lock,
     deadline: Moment,
     max_wait: Duration,
     probes: Probes,
-    /// The status of the current proxy, if it is to be watched.
-    checked: Option<Status>,
+    /// The status of the current proxy, and the connection for its probes, if it is to be watched.
+    watched: Option<(Status, Connection)>,
     on_wait: F,
 }
 
@@ -128,7 +134,7 @@ impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
     }
 
     async fn start_waiting(&mut self, client: &mut LockClient, error: Option<&RequestError>) {
-        self.max_wait = Duration::MAX;
+        self.max_wait = self.request.max_wait();
         let reason = match error {
             Some(error) => error.to_string(),
             None => refusal(client, self.request).await,
@@ -142,8 +148,16 @@ impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
 
     async fn prepare(&mut self, client: &mut LockClient) -> Result<(), RequestError> {
         // Giving up on a slow proxy helps only if another attempt follows.
-        let may_retry = client.proxies.untried() > 1 || self.deadline.remaining() > self.probes.timeout;
-        self.checked = if may_retry { Some(self.probes.check(client).await?) } else { None };
+        let is_retry_owed = client.proxies.untried() > 1 || client.redials_until.is_some();
+        let may_retry = is_retry_owed || self.deadline.remaining() > self.probes.timeout;
+
+        // Each connection is checked once: between two `WAIT`s, that would widen the gap in which others can pass.
+        if !current(client).1.is_open() {
+            self.watched = None;
+        }
+        if may_retry && self.watched.is_none() {
+            self.watched = Some((self.probes.check(client).await?, Connection::default()));
+        }
 
         let (proxy, connection) = current(client);
         connection.open(proxy, self.reply_time()).await
@@ -153,10 +167,15 @@ impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
         let sent_at = now();
         let command = Command::Lock { lock: self.lock, owner, wait }.words();
         let (proxy, connection) = current(client);
+        let time_limit = wait + self.reply_time();
+        let watch = async {
+            let (checked, probing) = self.watched.as_mut()?;
+            Some(self.probes.watch(proxy, probing, checked).await)
+        };
         let reply = tokio::select! {
             biased;
-            reply = connection.ask_once(proxy, &command, wait + self.reply_time()) => reply,
-            Some(error) = async { Some(self.probes.watch(proxy, self.checked.as_ref()?).await) } => Err(error),
+            reply = connection.ask_once(proxy, &command, time_limit) => reply,
+            Some(error) = watch => Err(error),
         };
 
         if wait.min(now().since(sent_at)) > self.probes.interval {

@@ -22,6 +22,9 @@ use crate::protocol::{Answer, encode_request};
 
 const UNKNOWN_COMMAND: &str = "ERR unknown command";
 
+/// How long a balancer may go on sending new connections to a proxy that has failed.
+const BALANCER_DELAY: Duration = Duration::from_secs(5);
+
 /// Keep-alive detects a connection that a firewall drops during a long wait.
 const TCP: Tcp = Tcp {
     keepalive_idle: RUN_KEEPALIVE,
@@ -104,6 +107,10 @@ pub(super) fn current(client: &mut LockClient) -> (&Endpoint, &mut Connection) {
 pub(super) struct Connection(Option<Conversation>);
 
 impl Connection {
+    pub(super) fn is_open(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Connects, unless the connection is open. After a failure, no request is in doubt.
     pub(super) async fn open(&mut self, proxy: &Endpoint, time_limit: Duration) -> Result<(), RequestError> {
         if self.0.is_none() {
@@ -208,7 +215,9 @@ pub(super) async fn open(source: &SourceArgs) -> Result<(LockClient, Option<Embe
     proxies.resolve_ahead().await;
 
     let link = Link { proxies: proxies.all().into(), connection: Connection::default() };
-    Ok((Session::new(link, proxies.rotation()), embedded))
+    let mut client = Session::new(link, proxies.rotation());
+    client.redials_until = embedded.is_none().then(|| now().after(BALANCER_DELAY));
+    Ok((client, embedded))
 }
 
 pub(super) fn now() -> Moment {

@@ -1,8 +1,7 @@
 //! Watches the proxy at which a request for a lock is waiting.
 //!
-//! A connection that waits is silent, and so is a proxy that has frozen or lost its quorum. Repeating a short `WAIT`
-//! would tell them apart, but in each gap the readers behind a waiting writer would get the lock. So the request stays
-//! in its queue, and a second connection probes the proxy.
+//! A connection that waits is silent, and so is a proxy that has frozen or lost its quorum. The end of a short `WAIT`
+//! tells them apart only late, since a decision may take several seconds more. So a second connection probes the proxy.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::client::{Connection, LockClient, current, timed_out};
 use crate::cli::proxy::Status;
 use crate::config::Endpoint;
-use crate::limits::{RUN_PROBE_ATTEMPTS, RUN_PROBE_SPARE_CONNECTIONS, RUN_TTL_DEFAULT};
+use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_PROBE_ATTEMPTS, RUN_PROBE_SPARE_CONNECTIONS, RUN_TTL_DEFAULT};
 use crate::protocol::Answer;
 
 /// The timing of the probes.
@@ -32,8 +31,10 @@ impl Probes {
     /// Probes the current proxy on the client's own connection, before a request is sent there.
     pub(super) async fn check(self, client: &mut LockClient) -> Result<Status, RequestError> {
         let has_alternative = client.proxies.untried() > 1;
+        // With a short ttl, the handshake with a distant proxy may take longer than a probe.
+        let time_limit = if has_alternative { self.timeout } else { self.timeout.max(RUN_CONNECT_TIMEOUT) };
         let (proxy, connection) = current(client);
-        let status = match connection.ask(proxy, &Status::REQUEST, self.timeout).await {
+        let status = match connection.ask(proxy, &Status::REQUEST, time_limit).await {
             Ok(info) => Status::of(&info),
             // The request itself will get the more useful error.
             Err(RequestError::Reply(_)) => Status::of(&Answer::Null),
@@ -46,11 +47,10 @@ impl Probes {
     }
 
     /// Probes the proxy that answered [`check`](Self::check) with `checked`. Returns when it no longer works.
-    pub(super) async fn watch(self, proxy: &Endpoint, checked: &Status) -> RequestError {
-        let mut connection = Connection::default();
+    pub(super) async fn watch(self, proxy: &Endpoint, connection: &mut Connection, checked: &Status) -> RequestError {
         loop {
             sleep(self.interval).await;
-            match timeout(self.timeout, self.has_quorum(proxy, &mut connection, checked)).await {
+            match timeout(self.timeout, self.has_quorum(proxy, connection, checked)).await {
                 Ok(true) => {}
                 Ok(false) => return no_quorum(proxy),
                 Err(_) => return timed_out(proxy, self.timeout),

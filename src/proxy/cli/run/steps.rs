@@ -93,7 +93,7 @@ struct HolderArgs {
     key: String,
     #[arg(value_name = "TOKEN", help = "The token that `lock` printed [default: $REDLOCK_TOKEN]")]
     token: Option<String>,
-    /// Retry for up to this long if no proxy or no quorum of primaries answers [default: try each proxy once]
+    /// Retry for up to this long if no proxy or no quorum of primaries answers [default: 5s]
     #[arg(long, short, value_name = "TIME", value_parser = duration)]
     wait: Option<Duration>,
     /// Print the result to stderr
@@ -216,8 +216,7 @@ impl HolderArgs {
         })
     }
 
-    /// Sends `command` until a proxy decides it. Tries every proxy once, and then retries with backoff for up to
-    /// `--wait`.
+    /// Sends `command` until a proxy decides it. Retries for up to `--wait`, and at least as long as a balancer needs.
     async fn send(&self, client: &mut LockClient, command: Command<'_>) -> Result<Value, Failure> {
         Ok(client.request(command, RUN_STEP_TIMEOUT, now().after(self.wait.unwrap_or_default())).await?)
     }
