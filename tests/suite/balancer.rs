@@ -1,11 +1,14 @@
 //! The shipped HAProxy file moves clients off a failed proxy, and ends no other connection.
 
+use std::cell::Cell;
 use std::path::Path;
+use std::time::Duration;
 
+use redlock_proxy_client::Client;
 use support::programs::Listening;
-use support::{ByteClient, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually};
+use support::{ByteClient, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, run_program};
 
-use crate::common::{Lock, admin_address, draining, get_until, patient, relays, start};
+use crate::common::{Lock, PROXY, admin_address, draining, get_until, patient, relays, start};
 
 const SHIPPED: &str = include_str!("../../deploy/haproxy/haproxy.cfg");
 
@@ -20,19 +23,26 @@ struct Balanced {
 
 impl Balanced {
     async fn start() -> Self {
+        Self::start_with(SHIPPED).await
+    }
+
+    async fn start_with(settings: &str) -> Self {
         let fleet = Fleet::start(Kind::any(), 3).await;
         let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
         let routes = relays(&fleet);
         let options = |primaries: Vec<String>| {
-            patient(primaries).set("upstream", upstream.address()).set("admin.listen", "127.0.0.1:0")
+            // The port must be the same after a restart.
+            let admin = format!("127.0.0.1:{}", support::free_port());
+            patient(primaries).set("upstream", upstream.address()).set("admin.listen", admin)
         };
         let proxies = [
             start(options(routes.iter().map(Relay::address).collect())).await,
             start(options(fleet.addresses())).await,
         ];
 
+        let stats = format!("127.0.0.1:{}", support::free_port());
         // A user's limit of descriptors is often lower than a service's.
-        let mut settings = SHIPPED.replace("maxconn 10000", "maxconn 100");
+        let mut settings = settings.replace("maxconn 10000", &format!("maxconn 100\n  stats socket {stats}"));
         for (proxy, host) in proxies.iter().zip(["10.0.0.21", "10.0.0.22"]) {
             let admin = admin_address(proxy).await;
             let own = format!("{} port {}", proxy.address(), admin.rsplit(':').next().expect("a port"));
@@ -46,11 +56,23 @@ impl Balanced {
             vec!["-db".to_owned(), "-q".to_owned(), "-f".to_owned(), file.path().display().to_string()]
         };
         let haproxy = Listening::start(Path::new("/usr/sbin/haproxy"), arguments).await;
+
+        // Until a server has passed a check, HAProxy gives it up at the first failure.
+        let all_checked = async || {
+            let Ok(mut client) = ByteClient::try_connect(&stats).await else { return false };
+            client.send_raw("show stat\n").await;
+            String::from_utf8_lossy(&client.read_to_end().await).matches("L7OK,").count() == 4
+        };
+        eventually(all_checked, "the first checks").await;
         Self { fleet, upstream, routes, proxies, haproxy }
     }
 
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.haproxy.port())
+    }
+
     async fn connect(&self) -> ByteClient {
-        ByteClient::connect(&format!("127.0.0.1:{}", self.haproxy.port())).await
+        ByteClient::connect(self.address()).await
     }
 
     /// Returns a connection that has reached the first proxy.
@@ -90,7 +112,7 @@ async fn a_shutdown_fails_no_new_connection_and_is_not_cut_short() {
     // HAProxy's checks have failed several times by the end of this.
     for _ in 0..8 {
         assert!(balanced.grants_to_all().await);
-        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
     balanced.upstream.resume();
     assert_eq!(client.read_reply().await, Value::Integer(1));
@@ -106,8 +128,7 @@ async fn a_proxy_that_is_cut_off_loses_its_clients() {
         route.reset();
     }
     eventually(async || balanced.grants_to_all().await, "the check to fail").await;
-    let is_closed = async || client.try_send_raw("PING\r\n").await.is_err() || client.try_read_reply().await.is_err();
-    eventually(is_closed, "its client to be disconnected").await;
+    client.expect_closed().await;
 }
 
 #[tokio::test]
@@ -126,8 +147,76 @@ async fn ordinary_commands_go_on_without_a_quorum() {
         let mut newcomer = balanced.connect().await;
         assert_eq!(newcomer.call(&["SET", "cart", "apples"]).await, Value::ok());
         assert!(newcomer.call(&["RLOCK", "job", "30000"]).await.is_error_with("NOQUORUM"));
-        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
     balanced.connect().await.call(&["RPUSH", "jobs", "one"]).await;
     assert_eq!(client.read_reply().await.items()[1], Value::bulk("one"));
+}
+
+#[tokio::test]
+async fn ten_restarts_fail_no_job_and_no_call() {
+    let mut balanced = Balanced::start().await;
+    let address = balanced.address();
+    let package = Client::new([format!("redis://{address}")]).expect("it is valid");
+    let is_over = Cell::new(false);
+
+    let restarts = async {
+        for index in 0..10 {
+            let proxy = &mut balanced.proxies[index % 2];
+            proxy.upgrade(PROXY).await;
+            eventually(async || proxy.counter("rlock_granted").await > 0, "clients to return").await;
+        }
+        is_over.set(true);
+    };
+    let jobs = async |options: &[&str]| {
+        while !is_over.get() {
+            let output = run_program(PROXY, &[&["run", "--via", &address], options, &["true"]].concat(), &[]).await;
+            assert!(output.status.success(), "{options:?}: {output:?}");
+        }
+    };
+    let calls = async |key: &str, wait: Duration| {
+        while !is_over.get() {
+            let term = package.acquire(redlock_proxy_client::Lock::new(key).wait(wait)).await.expect(key);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            term.release().await.expect(key);
+        }
+    };
+    tokio::join!(
+        restarts,
+        jobs(&["job"]),
+        jobs(&["--wait", "20s", "contended"]),
+        calls("call", Duration::ZERO),
+        calls("contended", Duration::from_secs(20))
+    );
+}
+
+/// Keep-alive finds an idle client, and the user timeout one that has not acknowledged a reply.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_vanished_client_loses_its_session_lock() {
+    use socket2::{SockFilter, SockRef};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    /// `BPF_RET` with a length of 0.
+    const DROP_ALL: [SockFilter; 1] = [SockFilter::new(6, 0, 0, 0)];
+
+    let hasty = SHIPPED.replace("idle 10s", "idle 1s").replace("intvl 5s", "intvl 1s").replace("ut 25s", "ut 3s");
+    let balanced = Balanced::start_with(&hasty).await;
+    let [first, second] = &balanced.proxies;
+    let renewed = async || first.counter("session_locks").await + second.counter("session_locks").await;
+    let hold = async |key: &str| {
+        let mut socket = tokio::net::TcpStream::connect(balanced.address()).await.expect("it listens");
+        socket.write_all(format!("RLOCK {key} 30000 SESSION\r\n").as_bytes()).await.expect("it reads");
+        assert_eq!(socket.read_u8().await.expect("a reply"), b'*');
+        socket
+    };
+    let (_alive, idle, mut busy) = (hold("alive").await, hold("idle").await, hold("busy").await);
+    busy.write_all(b"BLPOP jobs 0\r\n").await.expect("it reads");
+    assert_eq!(renewed().await, 3);
+
+    for socket in [&idle, &busy] {
+        SockRef::from(socket).attach_filter(&DROP_ALL).expect("root may filter a socket");
+    }
+    first.command(&["RPUSH", "jobs", "one"]).await;
+    eventually(async || renewed().await == 1, "only the live client's lock to be renewed").await;
 }

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use support::{Fleet, Kind, Proxy, Relay};
+use support::{Fleet, Kind, Proxy, Relay, eventually};
+use tokio::process::Command;
 
 use super::primaries;
 use crate::common::{PROXY, draining, former, patient, relays, start, voters};
@@ -73,4 +74,23 @@ async fn a_proxy_that_awaits_its_upgrade_forbids_nothing() {
     let can_object = former() == Path::new(PROXY);
     let checked = format!("{:?}", asked.command(&["RPRIMARIES", "CHECK"]).await);
     assert_eq!(checked.contains("other_proxy"), can_object, "{checked}");
+}
+
+#[tokio::test]
+async fn a_job_with_an_old_list_of_primaries_forbids_nothing() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    // The check repairs the job's lock, which takes several of these timeouts.
+    let asked = start(patient(fleet.addresses()).set("node_timeout_ms", 900)).await;
+
+    // Its third primary has been replaced, and is gone.
+    let mut job = Command::new(PROXY);
+    job.args(["run", "--wait", "1m"]).kill_on_drop(true);
+    for address in [&fleet[0].address(), &fleet[1].address(), "127.0.0.1:1"] {
+        job.args(["--primary", address]);
+    }
+    let mut job = job.args(["job", "sleep", "60"]).spawn().expect("it starts");
+    eventually(async || fleet.holding("job").await >= 2, "the job to get its lock").await;
+
+    primaries(&asked, &["--wait", "20s"]).await.expect("only proxies are asked");
+    assert_eq!(job.try_wait().expect("a status"), None);
 }

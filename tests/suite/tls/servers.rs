@@ -92,3 +92,20 @@ async fn each_certificate_problem_has_its_own_reason() {
     }
     assert_eq!(reasons.len(), expected.len());
 }
+
+#[tokio::test]
+async fn a_full_primary_is_not_taken_for_one_without_tls() {
+    let authority = Authority::new();
+    let full = server(TlsPort::new(&authority, local(&authority, "server"))).await;
+    let mut occupant = full.connect().await;
+    assert_eq!(occupant.call(&["CONFIG", "SET", "maxclients", "1"]).await, Value::ok());
+
+    let proxy = Proxy::start(PROXY, patient([address(&full, &format!("ca_file={}", authority.ca_file()))])).await;
+    let (_, reasons) = reasons(&proxy.command(&["RLOCK", "job", "30000", "WAIT", "500"]).await);
+    let reason = &reasons[0].1;
+    assert!(reason.contains("maxclients") || reason.contains("too many clients"), "{reason}");
+    assert!(!proxy.log().contains("write redis://"), "{}", proxy.log());
+
+    assert_eq!(occupant.call(&["CONFIG", "SET", "maxclients", "100"]).await, Value::ok());
+    voters(&proxy, 1).await;
+}
