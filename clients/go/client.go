@@ -137,6 +137,9 @@ func (c *Client) ask(ctx context.Context, claim claim, words ...any) (reply any,
 			return nil, isInDoubt, err
 		}
 		c.note(index, err)
+		if isUnknown(reply) {
+			c.passOver(index % len(c.proxies))
+		}
 		if err == nil || !isTransient(err) || index == first+len(c.proxies) {
 			return reply, isInDoubt, bare(err)
 		}
@@ -169,6 +172,12 @@ var tooFewAnswers = regexp.MustCompile(`^NOQUORUM \d`)
 
 // isCutOff reports whether too few primaries have answered the proxy. A set that is busy or new is so for every proxy.
 func isCutOff(err error) bool { return isReply(err) && tooFewAnswers.MatchString(err.Error()) }
+
+// isUnknown reports whether RINSPECT has found no quorum, which it reports without an error.
+func isUnknown(reply any) bool {
+	fields, _ := reply.([]any)
+	return len(fields) >= 2 && fields[0] == "state" && fields[1] == "unknown"
+}
 
 func isReply(err error) bool {
 	var reply redis.Error

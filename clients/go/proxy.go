@@ -319,17 +319,19 @@ func (l *line) send(ctx context.Context, c claim, limit time.Duration, words fun
 func (l *line) note(request *call) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
+	lacksQuorum := isUnknown(request.reply) || request.err != nil && isCutOff(request.err)
+	hasWorked := request.err == nil && !lacksQuorum
 	switch {
 	case request.pool != l.pool:
-	case l.previous != nil && request.err == nil:
+	case l.previous != nil && hasWorked:
 		l.endTrial(l.pool, l.previous)
 	case l.previous != nil:
 		l.endTrial(l.previous, l.pool)
-	case request.err == nil:
+	case hasWorked:
 	case isDraining(request.err):
 		l.pool.retire()
 		l.pool = &pool{}
-	case isCutOff(request.err) && time.Now().After(l.nextTrial):
+	case lacksQuorum && time.Now().After(l.nextTrial):
 		l.previous, l.pool = l.pool, &pool{}
 	}
 }

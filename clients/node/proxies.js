@@ -56,6 +56,12 @@ const isDraining = (error) => /^ERR the proxy is shutting down/.test(error?.mess
 const isCutOff = (error) => /^NOQUORUM \d/.test(error?.message);
 
 /**
+ * Whether RINSPECT has found no quorum, which it reports without an error.
+ * @param {any} reply
+ */
+const isUnknown = (reply) => reply?.[0] === 'state' && reply[1] === 'unknown';
+
+/**
  * Whether a request has failed for lack of a connection. A proxy at its limit replies without running the command.
  * @param {any} error
  */
@@ -184,7 +190,8 @@ class Lane {
     const line = this.#line;
     try {
       const reply = await line.send(limit, words, this.#previous ? Math.min(limit, TIMEOUT) : limit);
-      if (line === this.#line && this.#previous) this.#endTrial(line, this.#previous);
+      if (line === this.#line && isUnknown(reply)) this.#onFailure(reply);
+      else if (line === this.#line && this.#previous) this.#endTrial(line, this.#previous);
       return reply;
     } catch (error) {
       if (line === this.#line) this.#onFailure(error);
@@ -192,14 +199,14 @@ class Lane {
     }
   }
 
-  /** @param {unknown} error */
-  #onFailure(error) {
+  /** @param {unknown} outcome */
+  #onFailure(outcome) {
     if (this.#previous) {
       this.#endTrial(this.#previous, this.#line);
-    } else if (isDraining(error)) {
+    } else if (isDraining(outcome)) {
       this.#retire(this.#line);
       this.#line = this.#proxy.newLine();
-    } else if (isCutOff(error) && now() >= this.#nextTrial) {
+    } else if ((isCutOff(outcome) || isUnknown(outcome)) && now() >= this.#nextTrial) {
       [this.#previous, this.#line] = [this.#line, this.#proxy.newLine()];
     }
   }
@@ -320,7 +327,7 @@ class Proxies {
     if (this.closed.aborted) throw new Unsent(this.closed.reason);
     try {
       const reply = await line.send(limit, words);
-      this.current = index % this.count;
+      this.current = (isUnknown(reply) ? index + 1 : index) % this.count;
       return reply;
     } catch (error) {
       if (!cancelled?.aborted && !this.closing.aborted) this.at(index).report(causeOf(error));

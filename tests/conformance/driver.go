@@ -27,6 +27,9 @@ func main() {
 			given := make(chan struct{})
 			actions["cancel "+words[1]], actions["give "+words[1]] = cancel, func() { close(given) }
 			go hold(ctx, cancel, locks, given, words[1], words[2:])
+		case "leader":
+			leader, err := locks.Leader(context.Background(), words[2])
+			fmt.Println(words[1], leader, err)
 		case "count":
 			fmt.Println(words[1], runtime.NumGoroutine())
 		default:

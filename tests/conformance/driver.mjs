@@ -27,6 +27,7 @@ async function hold(job, key, ttl, mode, patience) {
 for await (const line of createInterface({ input: process.stdin })) {
   const [verb, job, ...words] = line.split(' ');
   if (verb === 'take') hold(job, ...words);
+  else if (verb === 'leader') console.log(job, await locks.leader(words[0]).catch((error) => error.message));
   else if (verb === 'count') console.log(job, String(process.getActiveResourcesInfo().length));
   else jobs.get(job)[verb]();
 }

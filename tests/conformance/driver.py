@@ -44,6 +44,9 @@ async def main() -> None:
                 jobs[job][1].set()
             case ["cancel", job]:
                 jobs[job][0].cancel()
+            case ["leader", job, key]:
+                (leader,) = await asyncio.gather(locks.leader_async(key), return_exceptions=True)
+                print(job, leader, flush=True)
             case ["count", job]:
                 assert locks._lease
                 print(job, len(asyncio.all_tasks()) + len(asyncio.all_tasks(locks._lease.proxies.loop)), flush=True)

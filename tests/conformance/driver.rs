@@ -35,6 +35,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 let patience = Duration::from_millis(patience.parse()?);
                 runtime.spawn(Job { name: name.to_owned(), patience, cancelled, given }.run(locks.clone(), lock));
             }
+            ["leader", name, key] => println!("{name} {:?}", runtime.block_on(locks.leader(key))),
             ["count", name] => println!("{name} {}", runtime.metrics().num_alive_tasks()),
             _ => _ = triggers.remove(&line).ok_or("no such job")?.send(()),
         }

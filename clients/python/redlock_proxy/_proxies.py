@@ -46,13 +46,18 @@ def is_transient(error: redis.RedisError) -> bool:
     return not isinstance(error, AuthenticationError | redis.DataError)
 
 
-def is_draining(error: BaseException) -> bool:
+def is_draining(error: object) -> bool:
     return isinstance(error, redis.ResponseError) and "shutting down" in str(error)
 
 
-def is_cut_off(error: BaseException) -> bool:
+def is_cut_off(error: object) -> bool:
     """Whether too few primaries have answered the proxy. A set that is busy or new is so for every proxy."""
     return isinstance(error, redis.ResponseError) and bool(re.match(r"NOQUORUM \d", str(error)))
+
+
+def is_unknown(reply: object) -> bool:
+    """Whether RINSPECT has found no quorum, which it reports without an error."""
+    return isinstance(reply, list) and reply[:2] == ["state", "unknown"]
 
 
 class Claim(NamedTuple):
@@ -132,17 +137,19 @@ class Lane:
             if line is self._line:
                 self._on_failure(error)
             raise
-        if line is self._line and self._previous:
+        if line is self._line and is_unknown(reply):
+            self._on_failure(reply)
+        elif line is self._line and self._previous:
             self._end_trial(winner=line, loser=self._previous)
         return reply
 
-    def _on_failure(self, error: Exception) -> None:
+    def _on_failure(self, outcome: object) -> None:
         if self._previous:
             self._end_trial(winner=self._previous, loser=self._line)
-        elif is_draining(error):
+        elif is_draining(outcome):
             self._line.retire()
             self._line = Line(self._proxy.connect)
-        elif is_cut_off(error) and now() >= self._next_trial:
+        elif (is_cut_off(outcome) or is_unknown(outcome)) and now() >= self._next_trial:
             self._previous, self._line = self._line, Line(self._proxy.connect)
 
     def _end_trial(self, winner: Line, loser: Line) -> None:
@@ -242,7 +249,7 @@ class Proxies:
             if is_draining(error) or is_cut_off(error):
                 self[index].purge()
             raise
-        self.current = index % self.count
+        self.current = (index + 1 if is_unknown(reply) else index) % self.count
         return reply
 
     async def ask(self, *words: str | int, claim: Claim = NO_CLAIM, on_doubt: Callable[[], None] = lambda: None) -> Any:

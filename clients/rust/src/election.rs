@@ -23,10 +23,9 @@ impl Client {
 
     /// Returns the leader's value, or `None` if there is no leader. Fails if no proxy can tell.
     pub async fn leader(&self, election: &str) -> Result<Option<String>, Error> {
-        let mut session = self.pool.session();
         let deadline = Moment::now().after(TIMEOUT);
         loop {
-            let reply = session.request(Command::Inspect { key: election }, TIMEOUT, deadline).await?;
+            let reply = self.pool.session().request(Command::Inspect { key: election }, TIMEOUT, deadline).await?;
             let fields = HashMap::<String, Value>::from_redis_value(reply).unwrap_or_default();
             let text = |name| fields.get(name).and_then(|it| String::from_redis_value_ref(it).ok()).unwrap_or_default();
 

@@ -73,17 +73,20 @@ impl Pool {
 
     /// Records a transient error. New sessions avoid the proxy, since a short wait may end before it has tried all.
     pub(crate) fn on_failure(&self, proxy: usize, error: &RequestError) {
-        let mut health = lock(&self.health);
-        health.last_error = Some(error.to_string());
-        if health.rotation.current() == proxy {
-            health.rotation.advance();
-            health.rotation.stay();
-        }
-        drop(health);
+        lock(&self.health).last_error = Some(error.to_string());
+        self.pass_over(proxy);
 
         self.proxies[proxy].log(error);
         if error.is_draining() || error.is_cut_off() {
             self.proxies[proxy].purge();
+        }
+    }
+
+    fn pass_over(&self, proxy: usize) {
+        let mut health = lock(&self.health);
+        if health.rotation.current() == proxy {
+            health.rotation.advance();
+            health.rotation.stay();
         }
     }
 
@@ -103,6 +106,7 @@ impl Transport for Arc<Pool> {
         let reply = self.proxies[call.proxy].send(call).await;
         match &reply {
             Err(error) if error.is_transient() => self.on_failure(call.proxy, error),
+            Ok(reply) if is_unknown(reply) => self.pass_over(call.proxy),
             _ => self.on_success(call.proxy),
         }
         reply
@@ -234,6 +238,12 @@ impl Proxy {
     }
 }
 
+/// Whether `RINSPECT` has found no quorum, which it reports without an error.
+fn is_unknown(reply: &Value) -> bool {
+    let Some([Value::BulkString(name), Value::BulkString(state), ..]) = reply.as_sequence() else { return false };
+    name == b"state" && state == b"unknown"
+}
+
 /// Returns true at most once in each `interval`.
 fn is_due(next: &Mutex<Moment>, interval: Duration) -> bool {
     let mut next = lock(next);
@@ -274,7 +284,9 @@ impl Lane {
         let mut dials = lock(&self.dials);
         if Arc::ptr_eq(&dial, &dials.current) {
             match &reply {
+                Ok(reply) if is_unknown(reply) => dials.on_cut_off(),
                 Ok(_) => dials.on_success(),
+                Err(error) if error.is_cut_off() => dials.on_cut_off(),
                 Err(error) => dials.on_failure(error),
             }
         }
@@ -300,13 +312,19 @@ impl Dials {
         self.end_trial();
     }
 
+    fn on_cut_off(&mut self) {
+        if let Some(previous) = self.end_trial() {
+            self.current = previous;
+        } else if self.next_trial.is_none_or(Moment::has_passed) {
+            self.previous = Some(std::mem::take(&mut self.current));
+        }
+    }
+
     fn on_failure(&mut self, error: &RequestError) {
         if let Some(previous) = self.end_trial() {
             self.current = previous;
         } else if error.is_draining() {
             self.current = Arc::default();
-        } else if error.is_cut_off() && self.next_trial.is_none_or(Moment::has_passed) {
-            self.previous = Some(std::mem::take(&mut self.current));
         }
         // Replacing a silent connection closes it, and the proxy then withdraws its late grants.
         self.replace_failed();

@@ -34,10 +34,19 @@ final class Driver {
         case "take" -> jobs.compute(words[1], (name, previous) -> new Job(locks, words)).start();
         case "give" -> jobs.get(words[1]).done.complete(null);
         case "cancel" -> jobs.get(words[1]).interrupt();
+        case "leader" -> System.out.println(words[1] + " " + leader(locks, words[2]));
         default -> System.out.println(words[1] + " " + Thread.activeCount());
       }
     }
     System.exit(0);
+  }
+
+  private static String leader(RedlockClient locks, String election) {
+    try {
+      return locks.leader(election).orElse("none");
+    } catch (InterruptedException | RedlockException e) {
+      return e.toString();
+    }
   }
 
   private static final class Job extends Thread {

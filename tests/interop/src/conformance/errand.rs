@@ -36,10 +36,11 @@ pub(crate) enum Errand {
     SlowVotes,
     RestartsBehindBalancer,
     CutOffBehindBalancer,
+    CutOffFollower,
     Causes,
 }
 
-pub(crate) const ERRANDS: [Errand; 10] = [
+pub(crate) const ERRANDS: [Errand; 11] = [
     Errand::ManyLocks,
     Errand::BusyKey,
     Errand::Cancellations,
@@ -49,6 +50,7 @@ pub(crate) const ERRANDS: [Errand; 10] = [
     Errand::SlowVotes,
     Errand::RestartsBehindBalancer,
     Errand::CutOffBehindBalancer,
+    Errand::CutOffFollower,
     Errand::Causes,
 ];
 
@@ -81,11 +83,12 @@ pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str
         scene.release_during_restart().await,
     ];
     // These have their own proxies, and mostly wait.
-    let (order, slow_votes, (restarts, cut_off)) =
-        tokio::join!(scene.order_after_restarts(), scene.slow_votes(), async {
-            (scene.restarts_behind_balancer().await, scene.cut_off_behind_balancer().await)
-        });
-    outcomes.extend([order, slow_votes, restarts, cut_off, scene.causes().await]);
+    let (order, (slow_votes, follower), (restarts, cut_off)) = tokio::join!(
+        scene.order_after_restarts(),
+        async { (scene.slow_votes().await, scene.cut_off_follower().await) },
+        async { (scene.restarts_behind_balancer().await, scene.cut_off_behind_balancer().await) }
+    );
+    outcomes.extend([order, slow_votes, restarts, cut_off, follower, scene.causes().await]);
 
     let cell = |(errand, outcome): (Errand, Result<(), String>)| {
         outcome.map(|()| "right").map_err(|what| format!("{errand:?}, {command}: {what}"))
@@ -408,6 +411,29 @@ impl Scene<'_> {
         take_and_give(&mut driver, "kept", "exclusive").await?;
         // The connections to the failing proxy are closed. This command has the only one.
         until(TIMEOUT, "it has left", async || failing.counter("connected_clients").await <= 1).await
+    }
+
+    /// A client that only reads the leader leaves a proxy without a quorum too, with one address or with both.
+    async fn cut_off_follower(&self) -> Result<(), String> {
+        let links: Vec<_> = self.primaries.addresses().into_iter().map(Relay::start).collect();
+        let failing = self.patient_proxy(links.iter().map(Relay::address).collect()).await;
+        let balancer = Relay::start(failing.address());
+        let both = format!("redis://{},redis://{}", failing.address(), self.proxy.address());
+        let mut drivers = [self.driver_at(&balancer), Driver::start(self.stage, self.command, &[("PROXIES", &both)])];
+        failing.command(&["RLOCK", "election", "600000", "OWNER", "alice#1", "WAIT", "10000"]).await.items();
+        let mut see_leader = async || {
+            for driver in &mut drivers {
+                driver.say("leader follower election").await;
+                driver.expect("follower", &["alice"]).await?;
+            }
+            Ok(())
+        };
+        see_leader().await?;
+
+        links.iter().for_each(Relay::refuse);
+        links.iter().for_each(Relay::cut);
+        balancer.redirect(self.proxy.address());
+        see_leader().await
     }
 
     /// A cancellation and a loss name the last error, and so does the log.

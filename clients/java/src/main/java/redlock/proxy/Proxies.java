@@ -98,9 +98,9 @@ final class Proxies {
 
   private CompletableFuture<Reply> observe(int index, CompletableFuture<Reply> reply) {
     reply.whenComplete(
-        (ignored, error) -> {
+        (answer, error) -> {
           if (error == null) {
-            current.set(index % count());
+            current.set((answer.isUnknown() ? index + 1 : index) % count());
           } else if (error instanceof RequestException failure && failure.isTransient()) {
             onFailure(index, failure);
           }

@@ -10,6 +10,11 @@ record Reply(List<Object> values, long sentAt) {
     return values.isEmpty() || values.get(0) == null;
   }
 
+  /** Whether RINSPECT has found no quorum, which it reports without an error. */
+  boolean isUnknown() {
+    return "unknown".equals(field("state"));
+  }
+
   /** Returns the token of a grant. */
   String token() {
     return (String) values.get(0);

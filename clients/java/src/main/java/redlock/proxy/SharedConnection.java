@@ -37,12 +37,12 @@ final class SharedConnection {
     Connection connection = usable(timeoutNanos);
     CompletableFuture<Reply> reply = connection.send(command, timeoutNanos);
     reply.whenComplete(
-        (ignored, error) -> {
+        (answer, error) -> {
           Connection replaced = null;
           if (error == null) {
-            replaced = onSuccess(connection);
+            replaced = answer.isUnknown() ? onCutOff(connection) : onSuccess(connection);
           } else if (error instanceof RequestException failure) {
-            replaced = onFailure(connection, failure);
+            replaced = failure.isCutOff() ? onCutOff(connection) : onFailure(connection, failure);
           }
           if (replaced != null) {
             replaced.closeWhenIdle();
@@ -78,15 +78,24 @@ final class SharedConnection {
 
   /** Returns the connection that is no longer needed, or null. */
   private synchronized Connection onFailure(Connection connection, RequestException error) {
+    if (connection == current && (previous != null || error.isDraining())) {
+      current = endTrial();
+      return connection;
+    }
+    return null;
+  }
+
+  /** Returns the connection that is no longer needed, or null. */
+  private synchronized Connection onCutOff(Connection connection) {
     if (connection != current) {
       return null;
     }
-    if (previous != null || error.isDraining()) {
+    if (previous != null) {
       current = endTrial();
       return connection;
     }
 
-    if (error.isCutOff() && Time.now() >= nextTrialAt) {
+    if (Time.now() >= nextTrialAt) {
       previous = current;
       current = null;
     }
