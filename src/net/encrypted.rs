@@ -8,6 +8,7 @@
 //! nothing else is encrypted until then. The caller sees an ordinary short write and retries with the remaining byte.
 //! In addition, nothing is encrypted unless the socket is writable.
 
+use std::future::poll_fn;
 use std::io::{self, BufRead as _, ErrorKind, Read, Write};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,6 +25,8 @@ use crate::tls::{Failure, Side};
 
 /// The plaintext error sent to a client that connects without TLS.
 const NO_TLS: &[u8] = b"-ERR TLS is spoken here: connect to rediss://, or with redis-cli --tls\r\n";
+/// Dragonfly sends this refusal in plaintext even on its TLS port.
+const SERVER_IS_FULL: &[u8] = b"-ERR max number of clients";
 
 /// A TLS connection over TCP.
 #[derive(Debug)]
@@ -59,6 +62,10 @@ impl EncryptedStream {
 
     async fn begin(tcp: TcpStream, connection: Connection, side: Side) -> io::Result<Self> {
         let mut stream = Self { tcp, connection, side, decrypted: 0, has_ended: false, holds_back: false };
+        if side == Side::Server && !is_blocked(stream.flush())? {
+            poll_fn(|context| stream.poll_admission(context)).await?;
+        }
+
         loop {
             let is_blocked = is_blocked(stream.flush())?;
             if stream.connection.is_handshaking() {
@@ -74,6 +81,13 @@ impl EncryptedStream {
             let interest = if is_blocked { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
             stream.tcp.ready(interest).await?;
         }
+    }
+
+    /// Polls until the server answers, and fails if it has no room. rustls would take it for a server without TLS.
+    fn poll_admission(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut first = [0; SERVER_IS_FULL.len()];
+        ready!(self.tcp.poll_peek(context, &mut ReadBuf::new(&mut first)))?;
+        Poll::Ready(if first == SERVER_IS_FULL { Err(io::Error::other("too many clients")) } else { Ok(()) })
     }
 
     pub(super) fn session(&self) -> &Connection {

@@ -1,6 +1,6 @@
 //! TLS from the proxy to its primaries and its upstream.
 
-use support::{Authority, Kind, Proxy, Sentinel, TlsPort, Value, eventually, shared, unique_key};
+use support::{Authority, ByteClient, Kind, Proxy, Sentinel, TlsPort, Value, eventually, shared, unique_key};
 
 use super::{PASSWORD, address, local, server, three};
 use crate::common::{LONGEST_TTL, PROXY, granted, patient, reasons, start, voters};
@@ -97,6 +97,8 @@ async fn each_certificate_problem_has_its_own_reason() {
 async fn a_full_primary_is_not_taken_for_one_without_tls() {
     let authority = Authority::new();
     let full = server(TlsPort::new(&authority, local(&authority, "server"))).await;
+    // Dragonfly has a separate limit for each port.
+    let _at_tls_port = ByteClient::connect(full.tls_address()).await;
     let mut occupant = full.connect().await;
     assert_eq!(occupant.call(&["CONFIG", "SET", "maxclients", "1"]).await, Value::ok());
 
