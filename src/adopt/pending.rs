@@ -1,22 +1,44 @@
 //! Pending locks, which move from the upstream to the primaries while their application runs.
 //!
-//! Their lock code is sent to the upstream inside a script, which runs it only if the pattern's *switch* key is unset or
-//! the lock's key exists. Otherwise the code is adopted. After the switch a key can only disappear from the upstream, so
-//! each lock moves exactly once, at a moment at which it is free in both places.
+//! Their lock code is sent to the upstream inside a script, the *guard*, which runs it only if the pattern's *switch* key
+//! is unset or the lock's key exists. Otherwise the code is adopted. After the switch a key can only disappear from the
+//! upstream, so each lock moves exactly once, at a moment at which it is free in both places.
 
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use redlock_resp::{CommandError, Reply, glob};
 
-use crate::lua::{Access, KeyTemplate};
+use crate::lua::Access;
 use crate::{Adopt, Form, Instruction, LockCode, ScriptDigest, glob_matches};
 
 /// A switch key is this, followed by its pattern.
 pub const SWITCH_PREFIX: &[u8] = b"redlock-proxy:switch:";
 
 const DRAGONFLY_FLAGS: &str = "--!df flags=";
+const UNDECLARED_KEYS: &str = "allow-undeclared-keys";
 const GUARD: &str = include_str!("pending.lua");
+
+/// The keys that `adopt switch` sets for a pattern, in each database of the upstream.
+#[derive(Debug, Clone, Copy)]
+pub enum SwitchKey {
+    /// Precedes the switch for a moment, and holds back the requests that would be relayed without the guard.
+    Closing,
+    Switch,
+    /// Follows the switch. 0.7's `adopt clear` leaves it, unlike a loss of the upstream's data.
+    Witness,
+}
+
+impl SwitchKey {
+    pub fn of(self, pattern: &[u8]) -> Bytes {
+        let suffix = match self {
+            Self::Closing => ":closing",
+            Self::Switch => "",
+            Self::Witness => ":witness",
+        };
+        [SWITCH_PREFIX, pattern, suffix.as_bytes()].concat().into()
+    }
+}
 
 impl Adopt {
     /// Like [`new`](Self::new), with the patterns of `adopt_pending` too.
@@ -51,7 +73,7 @@ impl Adopt {
 
     /// Returns the switch keys of those patterns.
     pub fn switches(&self, key: &[u8]) -> Vec<Bytes> {
-        self.pending_patterns_of(key).map(|pattern| [SWITCH_PREFIX, pattern].concat().into()).collect()
+        self.pending_patterns_of(key).map(|pattern| SwitchKey::Switch.of(pattern)).collect()
     }
 }
 
@@ -78,7 +100,10 @@ impl LockCode {
             vec![switches.len().to_string().into(), known.map_or(0, |index| index + 1).to_string().into(), watched];
         arguments.extend_from_slice(switches);
 
-        let mut script = self.flags_line(form).into_bytes();
+        let flags = self.flags_line(form);
+        // After a global transaction that is read-only, Dragonfly stops freeing expired keys.
+        let avoids_read_only = flags.contains(UNDECLARED_KEYS) && self.is_read_only();
+        let mut script = flags.into_bytes();
         script.extend(guard_lines().flat_map(str::bytes));
         script.extend(b"return {version, state");
         for instruction in &self.instructions {
@@ -101,8 +126,8 @@ impl LockCode {
             }
         }
         script.push(b'}');
-        let is_read_only =
-            matches!(&self.instructions[..], [Instruction::Script(_, call)] if call.access == Access::ReadOnly);
+        let is_read_only = !avoids_read_only
+            && matches!(&self.instructions[..], [Instruction::Script(_, call)] if call.access == Access::ReadOnly);
         let head = [if is_read_only { "EVAL_RO" } else { "EVAL" }.into(), script.into(), keys.len().to_string().into()];
         head.into_iter().chain(keys).chain(arguments).collect()
     }
@@ -112,7 +137,7 @@ impl LockCode {
         let mut flags = BTreeSet::new();
         let mut has_undeclared_keys = form == SwitchKeys::Undeclared;
         for instruction in &self.instructions {
-            let Instruction::Script(lua, _) = instruction else { continue };
+            let Instruction::Script(lua, call) = instruction else { continue };
             let line = lua.text.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default();
             let line = str::from_utf8(line).unwrap_or_default().trim_end();
             if line.starts_with("#!") && self.instructions.len() == 1 {
@@ -123,13 +148,13 @@ impl LockCode {
             match line.strip_prefix(DRAGONFLY_FLAGS) {
                 Some(own) => flags.extend(own.split(char::is_whitespace).take(1).flat_map(|own| own.split([',', ';']))),
                 // The line below overrides the server's default flags, on which the script may rely.
-                None => has_undeclared_keys |= KeyTemplate::is_any_in(&lua.text),
+                None => has_undeclared_keys |= self.has_undeclared_keys(&lua.text, &call.keys),
             }
         }
 
         // The switch must be checked atomically with the code, whatever the server's default is.
         flags.retain(|flag| !matches!(*flag, "" | "disable-atomicity"));
-        flags.extend(has_undeclared_keys.then_some("allow-undeclared-keys"));
+        flags.extend(has_undeclared_keys.then_some(UNDECLARED_KEYS));
         format!("{DRAGONFLY_FLAGS}{}\n", Vec::from_iter(flags).join(","))
     }
 

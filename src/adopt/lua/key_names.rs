@@ -44,9 +44,14 @@ enum NamePart {
 }
 
 impl KeyTemplate {
-    /// Whether the script appears to write or read any key that is not in `KEYS`.
-    pub(crate) fn is_any_in(text: &Bytes) -> bool {
-        !Self::find(text, |command| known(command).is_some() || is_deferrable(command)).is_empty()
+    /// Returns the keys that the script writes or reads, other than plain elements of `KEYS`.
+    pub(crate) fn find_used(text: &Bytes) -> Vec<Self> {
+        Self::find(text, |command| known(command).is_some() || is_deferrable(command))
+    }
+
+    /// Whether nothing is known about the name. It may be a loop variable or a parameter, and so be in `KEYS` after all.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.0 == [NamePart::Unknown]
     }
 
     /// Scans the Lua script `text` for Redis commands whose key is not simply an element of `KEYS`, and returns how

@@ -15,10 +15,12 @@ pub(super) enum Use {
     Overwrite,
     /// A command that no lock library sends, and that adoption refuses.
     Data,
+    /// A deletion together with keys that are no locks, which adoption refuses.
+    MixedDelete,
 }
 
 impl Use {
-    const ALL: [Self; 5] = [Self::Guarded, Self::Delete, Self::Read, Self::Overwrite, Self::Data];
+    const ALL: [Self; 6] = [Self::Guarded, Self::Delete, Self::Read, Self::Overwrite, Self::Data, Self::MixedDelete];
 
     pub(super) fn of(head: &Head) -> Option<Self> {
         Some(match (head.word(0), head.words) {

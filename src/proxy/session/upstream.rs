@@ -17,13 +17,15 @@
 //!
 //! `requests` feeds requests to the gate, `adopting` handles those on adopted locks, and `barrier` admits local
 //! commands. `moving` switches the client between lines, `replies` inspects the replies, and `close` shuts the
-//! connection down. `deferred` sends the writes that follow a change of an adopted lock.
+//! connection down. `deferred` sends the writes that follow a change of an adopted lock, and `pending` relays the
+//! requests on pending keys until the switch.
 
 mod adopting;
 mod close;
 mod deferred;
 mod barrier;
 mod moving;
+mod pending;
 mod replies;
 mod requests;
 
@@ -167,9 +169,11 @@ pub(super) struct UpstreamRelay {
     transaction: Option<Box<adopting::LockTransaction>>,
     /// Whether the client has sent a command on an adopted lock.
     uses_adopted: bool,
-    /// The database of the client's last `SELECT`, even if that was pipelined or refused. Only for reports.
+    /// The database of the client's last `SELECT`, even if that was pipelined or refused.
     selected: Option<u32>,
     script_lookup: ScriptLookup,
+    /// `None` until the client uses a pending key.
+    pending: Option<Box<pending::PendingKeys>>,
     last_request: LastRequest,
     upstream_auth: UpstreamAuth,
     /// The requests that the proxy has sent to the upstream on its own behalf, such as keep-alives, and whose replies
@@ -221,6 +225,7 @@ impl UpstreamRelay {
             transaction: None,
             selected: None,
             script_lookup: ScriptLookup::Idle,
+            pending: None,
             uses_adopted: false,
             last_request: LastRequest::Handshake,
             upstream_auth: UpstreamAuth::default(),
@@ -439,6 +444,12 @@ impl UpstreamRelay {
         if let ScriptLookup::Running(lookup) = &mut self.script_lookup {
             let _ = lookup.await;
             self.script_lookup = ScriptLookup::Done;
+            self.recheck_gate = true;
+            return;
+        }
+        if let Some(keys) = &mut self.pending
+            && keys.finish_lookup().await
+        {
             self.recheck_gate = true;
             return;
         }

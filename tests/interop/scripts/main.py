@@ -126,8 +126,9 @@ def said(word, holder):
 
 def compare(text, form, direct, adopted):
     (deed, *names), replies = (part.split() for part in form.partition("->")[::2])
-    if STATE in ("Pending", "Switched") and re.search(rb"(?i)['\"]select['\"]", text):
-        assert "`adopt`" in outcome(adopted, text, [KEY], [], None)[0], "a pending lock's script has selected a database"
+    if STATE == "Switched" and deed != "never" and re.search(rb"(?i)['\"]select['\"]", text):
+        reply, *_ = outcome(adopted, text, [KEY], [ARGUMENTS[name] for name in names], None)
+        assert "`adopt`" in reply, "a pending lock's script has selected another database"
         return
 
     for holder in (None, b"me", b"you"):

@@ -202,6 +202,9 @@ impl UpstreamRelay {
         }
         let command = self.lines.command(&self.upstreams, head);
         if let Some(step) = self.prepare(client, session, head, command) {
+            if !matches!(step, RelayStep::Wait | RelayStep::ReadMore) {
+                self.forget_cleared();
+            }
             return step;
         }
         self.track_sent(head, command);

@@ -1,0 +1,112 @@
+//! What the proxy reads on the upstream about a switch. It uses connections of its own, since a client's may be in a
+//! transaction.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::time::timeout;
+
+use crate::command::adopt::{ScriptDigest, SwitchKey};
+use crate::config::Upstream;
+use crate::limits::{LINE_BYTES, SWITCH_DRAIN_TIME};
+use crate::net::Conversation;
+use crate::protocol::Answer;
+use crate::relay::{ConnectOptions, Upstreams};
+
+/// How many databases are searched for a switch.
+const DATABASES: u32 = 16;
+
+pub(in crate::session) struct UpstreamProbe {
+    upstreams: Option<Arc<Upstreams>>,
+    /// A digest of the configured addresses or service. Unlike anything that the server stores, it outlasts a restart.
+    pub(super) name: String,
+    /// Whether the upstream has refused a switch key beside another, with `CROSSSLOT`.
+    pub(in crate::session) has_slots: AtomicBool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Position {
+    Unset,
+    Closing,
+    Set,
+}
+
+impl UpstreamProbe {
+    pub(in crate::session) fn new(upstream: Option<&Upstream>, upstreams: Option<Arc<Upstreams>>) -> Self {
+        let endpoints = upstream.into_iter().flat_map(Upstream::endpoints);
+        let mut parts: Vec<String> = endpoints.map(|server| server.address.to_string()).collect();
+        parts.sort();
+        if let Some(Upstream::Service(service)) = upstream {
+            parts.push(service.name.clone());
+        }
+        Self {
+            upstreams,
+            name: ScriptDigest::of(parts.join(" ").as_bytes()).to_string(),
+            has_slots: AtomicBool::new(false),
+        }
+    }
+
+    /// Reads a switch as a client with these `options`. Returns `None` if the upstream does not show it.
+    pub(super) async fn position(&self, pattern: &[u8], options: &ConnectOptions) -> Option<Position> {
+        let closing = SwitchKey::Closing.of(pattern);
+        let switch = SwitchKey::Switch.of(pattern);
+        if !self.has_slots.load(Ordering::Relaxed) {
+            match self.ask(&[b"EXISTS", &closing, &switch], options).await? {
+                Answer::Integer(0) => return Some(Position::Unset),
+                Answer::Error(error) if error.starts_with(b"CROSSSLOT") => {
+                    self.has_slots.store(true, Ordering::Relaxed)
+                }
+                _ => {}
+            }
+        }
+
+        // In this order, since the switch is set before the closing key is deleted.
+        match (self.ask(&[b"EXISTS", &closing], options).await?, self.ask(&[b"EXISTS", &switch], options).await?) {
+            (_, Answer::Integer(1)) => Some(Position::Set),
+            (Answer::Integer(1), _) => Some(Position::Closing),
+            (Answer::Integer(0), Answer::Integer(0)) => Some(Position::Unset),
+            _ => None,
+        }
+    }
+
+    /// Returns the ID that a master shares with its replicas, and with no other server.
+    pub(super) async fn replication_id(&self) -> Option<String> {
+        field_of(&self.ask(&[b"INFO", b"replication"], &ConnectOptions::default()).await?, "master_replid:")
+    }
+
+    /// Whether every database has a switch's witness without the switch, as after 0.7's `adopt clear`. This needs no health
+    /// check to have run.
+    pub(super) async fn shows_clearing(&self, pattern: &[u8]) -> Option<bool> {
+        let upstreams = self.upstreams.as_ref()?;
+        let endpoint = upstreams.find().await.0?;
+        let mut server = upstreams.connect(&endpoint).await.ok()?;
+        for database in 0..DATABASES {
+            let selected = server.ask(&[b"SELECT", database.to_string().as_bytes()]).await.ok()?;
+            if database > 0 && matches!(selected, Answer::Error(_)) {
+                // In so few databases, evictions could have had the same result.
+                return Some(field_of(&server.ask(&[b"INFO", b"stats"]).await.ok()?, "evicted_keys:")? == "0");
+            }
+
+            let witness = server.ask(&[b"EXISTS", &SwitchKey::Witness.of(pattern)]).await.ok()?;
+            let switch = server.ask(&[b"EXISTS", &SwitchKey::Switch.of(pattern)]).await.ok()?;
+            if !matches!((witness, switch), (Answer::Integer(1), Answer::Integer(0))) {
+                return Some(false);
+            }
+        }
+        Some(true)
+    }
+
+    async fn ask(&self, words: &[&[u8]], options: &ConnectOptions) -> Option<Answer> {
+        let upstreams = Arc::clone(self.upstreams.as_ref().filter(|upstreams| !upstreams.is_hung())?);
+        let answer = async {
+            let opened = upstreams.share(options.clone()).await.ok()?;
+            Conversation::new(opened.line, LINE_BYTES, 1).ask(words).await.ok()
+        };
+        timeout(SWITCH_DRAIN_TIME, answer).await.ok()?
+    }
+}
+
+fn field_of(info: &Answer, label: &str) -> Option<String> {
+    let Answer::Bulk(info) = info else { return None };
+    String::from_utf8_lossy(info).lines().find_map(|line| line.strip_prefix(label)).map(str::to_owned)
+}
