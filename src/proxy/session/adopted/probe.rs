@@ -54,7 +54,7 @@ impl UpstreamProbe {
             match self.ask(&[b"EXISTS", &closing, &switch], options).await? {
                 Answer::Integer(0) => return Some(Position::Unset),
                 Answer::Error(error) if error.starts_with(b"CROSSSLOT") => {
-                    self.has_slots.store(true, Ordering::Relaxed)
+                    self.has_slots.store(true, Ordering::Relaxed);
                 }
                 _ => {}
             }

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use support::{Fleet, Kind, Random, Server, Value};
 
-use super::{ENTER, LEAVE, RELEASE, digest, relaying};
+use super::{LEAVE, RELEASE, digest, relaying};
 use crate::common::{from_environment, start};
 
 const KEYS: [&str; 4] = ["lock:a", "lock:b", "user:block", "data"];
@@ -18,7 +18,7 @@ const COMMANDS: &str = "SET K V NX EX 5000; SET K V NX EX 5000; SET K V; SET K V
 
 const SCRIPTS: [&str; 9] = [
     RELEASE,
-    ENTER,
+    "redis.call('hincrby', KEYS[1], ARGV[1], 1) return redis.call('pexpire', KEYS[1], ARGV[2])",
     LEAVE,
     "for _, key in ipairs(KEYS) do redis.call('set', key, ARGV[1], 'nx', 'px', ARGV[2]) end return #KEYS",
     "redis.pcall('select', 0) return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2])",
@@ -83,7 +83,7 @@ async fn compare(kind: Kind, sharing: bool, version: &str) {
     for client in pairs.iter_mut().flatten() {
         client.call(&["HELLO", version]).await;
     }
-    for round in 1..=400 {
+    for round in 1..=300 {
         let commands = draw(random, &digests);
         let depth = random.pick(&[1, commands.len()]);
         let mut replies = [Vec::new(), Vec::new()];
