@@ -126,11 +126,6 @@ def said(word, holder):
 
 def compare(text, form, direct, adopted):
     (deed, *names), replies = (part.split() for part in form.partition("->")[::2])
-    if STATE == "Switched" and deed != "never" and re.search(rb"(?i)['\"]select['\"]", text):
-        reply, *_ = outcome(adopted, text, [KEY], [ARGUMENTS[name] for name in names], None)
-        assert "`adopt`" in reply, "a pending lock's script has selected another database"
-        return
-
     for holder in (None, b"me", b"you"):
         if deed == "never":
             request = text, [KEY] + [f"{KEY}:{number}" for number in range(5)], ["me"] + [2_000_000] * 6, holder

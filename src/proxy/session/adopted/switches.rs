@@ -191,6 +191,12 @@ impl Switches {
         is_first
     }
 
+    pub(in crate::session) fn forget_unseen(&self, digest: ScriptDigest) {
+        for pending in self.patterns.values() {
+            pending.unseen().remove(&digest);
+        }
+    }
+
     pub(super) fn unseen(&self, pattern: &[u8]) -> Vec<ScriptDigest> {
         self.patterns.get(pattern).map(|pending| pending.unseen().keys().copied().collect()).unwrap_or_default()
     }

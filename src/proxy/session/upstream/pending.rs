@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use super::adopting::WATCHED_ALONE;
 use super::{ReadFor, RelayStep, SessionView, UpstreamRelay};
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Cause, Passage, Touch, shown, touches};
+use crate::command::adopt::{Adopt, Cause, Passage, ScriptDigest, Touch, shown, touches};
 use crate::protocol::{Head, NextWord, Words};
 use crate::relay::ConnectOptions;
 use crate::session::Service;
@@ -33,6 +33,8 @@ pub(super) struct PendingKeys {
     passes: Vec<Pass>,
     lookup: Lookup,
     is_asking_for_script: bool,
+    /// The unseen script whose first call at this proxy is in flight.
+    new_script: Option<ScriptDigest>,
     /// The patterns whose switches have been read since the client's last input. Later input may follow a switch that was set
     /// without the closing key.
     fresh: BTreeSet<Bytes>,
@@ -154,8 +156,13 @@ impl UpstreamRelay {
             _ => adopt.passage(&words, limits.key_bytes, scripts, self.database()),
         };
         // The other proxies are asked for a script once, since the upstream can run it anyway.
-        let is_new =
-            matches!(passage, Passage::Unseen(digest) if switches.note_unseen(digest, &words, self.database()));
+        let mut is_new = false;
+        if let Passage::Unseen(digest) = passage
+            && switches.note_unseen(digest, &words, self.database())
+        {
+            self.pending.get_or_insert_default().new_script = Some(digest);
+            is_new = true;
+        }
         let was_asking = std::mem::take(&mut self.pending.get_or_insert_default().is_asking_for_script);
         if (is_new || was_asking) && self.awaits_script(adopt, inspected, session.service) {
             self.pending.get_or_insert_default().is_asking_for_script = true;
@@ -311,6 +318,15 @@ impl UpstreamRelay {
         service.report_future_refusal(&keys, &shown(head.word(0)), &error);
     }
 
+    /// Notes an error reply. A script that the upstream has never run for this proxy gets `NOSCRIPT` after the switch too.
+    pub(super) fn note_error_reply(&mut self, service: &Service) {
+        if self.replies.last_reply().starts_with(b"-NOSCRIPT")
+            && let Some(digest) = self.pending.as_mut().and_then(|pending| pending.new_script.take())
+        {
+            service.switches.forget_unseen(digest);
+        }
+    }
+
     /// Forgets the passes' request, which has been answered without the upstream.
     pub(super) fn forget_cleared(&mut self) {
         if let Some(pending) = &mut self.pending {
@@ -337,6 +353,7 @@ impl UpstreamRelay {
             && self.mode.state() != ConnectionState::Transaction
         {
             pending.passes.clear();
+            pending.new_script = None;
         }
     }
 

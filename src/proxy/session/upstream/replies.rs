@@ -173,6 +173,9 @@ impl UpstreamRelay {
         if kind != b'>' {
             self.upstream_auth.answered(kind);
         }
+        if kind == b'-' {
+            self.note_error_reply(session.service);
+        }
         let transaction = self.transaction.as_mut().filter(|_| kind != b'>');
         let unqueued = transaction.and_then(|transaction| transaction.note_reply(self.replies.last_reply()));
         if kind == b'-'

@@ -64,6 +64,7 @@ async fn ordinary_locks_and_one_dead_primary_prevent_no_switch() {
         run(&second, commands).await;
     }
     first.command(&["CLUSTER", "SLOTS"]).await;
+    assert!(first.command(&["EVALSHA", &"1".repeat(40), "1", "lock:a"]).await.is_error_with("NOSCRIPT"));
     fleet[0].kill();
     assert!(adopt(&first, SWITCH, 0).await.contains("cannot check"));
 }
