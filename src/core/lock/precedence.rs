@@ -14,7 +14,7 @@ use super::time::Moment;
 /// What a command would do to a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Intent {
-    /// It renews or re-enters the lock, and either compares the value or is a rival's take. That ends no grant.
+    /// It compares the value, and renews or re-enters the lock. That ends no grant.
     Keep,
     Release(Target),
     /// Any other change, which may end the grant for its holder.

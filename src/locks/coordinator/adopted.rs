@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `take` | creates a grant, with one round of `SET … NX` as RLOCK does |
 //! | `unconfirmed` | answers the rivals and readers of a new grant with few ballots |
+//! | `renewing_take` | does the same for rivals whose refusal renews the lock |
 //! | `proposal` | confirms, rewrites or releases a grant, with the two phases of Paxos |
 //! | `ending` | deletes the records of a released grant, and leaves tombstones |
 //! | `last_write` | skips the read if this proxy wrote the record, which it keeps in a `recent` cache |
@@ -36,6 +37,7 @@ mod patience;
 mod polling;
 mod proposal;
 mod recent;
+mod renewing_take;
 mod switch;
 mod take;
 mod unconfirmed;
@@ -239,6 +241,8 @@ struct Taking {
     /// The race for the key, after a split vote.
     contest: Option<Box<Contest>>,
     has_attempted: bool,
+    /// Whether a [renewing take](renewing_take) has left the holder time for its release.
+    has_yielded: bool,
 }
 
 impl<'a> Execution<'a> {
@@ -509,9 +513,19 @@ impl<'a> Execution<'a> {
         if self.hold_back(state).await? {
             return Ok(None);
         }
-        let (proposal, evaluated) = match self.evaluate_grant(state) {
+        let on_grant = self.evaluate_grant(state);
+        if let Ok(Some(evaluated)) = &on_grant
+            && self.is_renewing_take(evaluated)
+            && let Some(tried) = Box::pin(self.try_without_ballot(evaluated, state, read)).await
+        {
+            return tried;
+        }
+
+        let (proposal, evaluated) = match on_grant {
             Ok(Some(evaluated)) => match self.proposal_for(&evaluated.change, state)? {
-                Some(_) if !self.is_meant_for(state.latest(), &evaluated).await => return self.precede(state.latest()),
+                Some(_) if !self.is_meant_for(state.latest(), &evaluated.change).await => {
+                    return self.precede(state.latest());
+                }
                 Some(proposal) => (proposal, Some(evaluated)),
                 None if state.is_chosen() => {
                     self.note_refusal(state, read.with(|records| records.asked));
@@ -626,7 +640,7 @@ impl<'a> Execution<'a> {
                 self.guard = None;
                 self.pause().await.map(|()| None)
             }
-            Proposed::Lost if evaluated.is_none() => self.give_way().await.map(|()| None),
+            Proposed::Lost if evaluated.is_none() || self.taking.has_yielded => self.give_way().await.map(|()| None),
             Proposed::Lost => self.pause().await.map(|()| None),
         }
     }

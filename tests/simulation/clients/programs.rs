@@ -132,7 +132,8 @@ impl Connection for Session {
         if matches!(served, Some(Err(Unserved::Later(reason))) if reason.contains("a new holder")) {
             with(|world| world.verdict.count("outdated commands"));
         }
-        let is_on_minority = minority_decisions() > before
+        let is_staggered = || with(|world| world.had_staggered_quorum(Key::of(self.programs.lock), asked));
+        let is_on_minority = (minority_decisions() > before || is_staggered())
             && matches!(served, Some(Ok(Served { lock: None, .. })))
             && with(|world| world.may_lack_member(proxy.process, asked));
         if self.random.percent(self.programs.impatience) {

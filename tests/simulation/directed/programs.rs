@@ -74,6 +74,18 @@ fn rivals_alone_outdate_no_command() {
     }
 }
 
+#[test]
+fn pollers_whose_refusal_renews_the_lock_fail_no_release() {
+    for seed in seeds(20) {
+        let drawn = programs(400, &mut Random::new(seed));
+        let programs = Programs { profile: Profile::SetnxThenExpire, clients: 8, impatience: 0, ..drawn };
+        let schedule = Schedule::new(20_000, [(0, RunPrograms(programs))]).with_proxies(3);
+        let summary =
+            play(&schedule.with(|it| (it.seed, it.round_trip) = (seed, (2, 60)))).ledger.programs[0].2.summary();
+        assert!(summary.failed == 0 && summary.grants >= 10, "seed {seed}: {summary:?}");
+    }
+}
+
 #[track_caller]
 fn assert_caught(canary: Canary, faults: Faults, profile: Profile) {
     canary.breaks_one_of(Oracle::Linearizability, |seed| schedule(seed, faults, Some(profile)));

@@ -67,6 +67,24 @@ impl Lock {
 }
 
 impl World {
+    /// Whether a quorum has had the records of one grant `since` then, but never at the same time. Delayed votes then show
+    /// the same as a holder's.
+    pub(crate) fn had_staggered_quorum(&self, key: Key, since: Ms) -> bool {
+        let Some(lock) = self.ledger.locks.get(&key) else { return false };
+        let majority = self.truth.sets[lock.set].majority();
+        let records = lock.all_records().filter(|it| since < it.until && !it.is_placeholder());
+
+        records.clone().any(|one| {
+            let of_grant = records.clone().filter(|it| Token::grant_in(&it.value) == Token::grant_in(&one.value));
+            let is_quorum = |from: Ms, to: Ms| {
+                let present = of_grant.clone().filter(|it| it.from <= to && from < it.until);
+                present.map(|it| it.server).collect::<Hosts>().count() >= majority
+            };
+            let mut changes = of_grant.clone().map(|it| it.from.max(since));
+            is_quorum(since, self.now) && !changes.any(|at| is_quorum(at, at))
+        })
+    }
+
     /// Takes in the keys that have changed on a server, and checks their locks.
     pub(crate) fn mirror(&mut self, host: Host, writer: Option<Writer>) {
         if self.servers[host].store.changed.is_empty() {

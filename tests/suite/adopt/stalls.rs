@@ -209,6 +209,28 @@ async fn a_release_behind_a_data_command_ends_only_an_older_grant() {
 }
 
 #[tokio::test]
+async fn a_delayed_take_that_renews_shortens_no_later_grant() {
+    let stage = Stage::start().await;
+    let [longer, equal] = [lock(), lock()];
+    let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
+    for (key, ttl) in [(&longer, "100"), (&equal, "50000")] {
+        for command in [&["MULTI"][..], &["SETNX", key, "me"], &["PEXPIRE", key, ttl], &["EXEC"]] {
+            client.send(command).await;
+        }
+    }
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    for key in [&longer, &equal] {
+        assert_eq!(stage.other.command(&["SET", key, "you", "NX", "PX", "50000"]).await, Value::ok());
+    }
+    stage.fleet[3].command(&["LPUSH", "jobs", "one"]).await;
+
+    let replies = client.read_replies(9).await;
+    assert!(stage.other.command(&["PTTL", &longer]).await.integer() > 1_000, "{replies:?}");
+    assert_eq!(replies[8], Value::Array(vec![Value::Integer(0), Value::Integer(1)]));
+}
+
+#[tokio::test]
 async fn a_release_that_waits_survives_a_renewal_and_its_granters_exit() {
     let stage = Stage::start().await;
     let keys = [stage.taken(&stage.proxy).await, stage.taken(&stage.other).await, stage.taken(&stage.other).await];

@@ -97,6 +97,9 @@ impl Execution<'_> {
         else {
             return Ok(None);
         };
+        if self.is_renewing_take(&evaluated) {
+            return Ok(None);
+        }
         self.guard = coordinator.adopted.proposals.try_lock(resource);
         if self.guard.is_none() {
             return Ok(None);

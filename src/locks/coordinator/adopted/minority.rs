@@ -227,7 +227,7 @@ impl Execution<'_> {
         read: &SingleRound<Records>,
         evaluated: Evaluated,
     ) -> Tried {
-        if !self.is_meant_for(record, &evaluated).await {
+        if !self.is_meant_for(record, &evaluated.change).await {
             return Err(OUTDATED);
         }
         self.start_by(evaluated.count_change)?;

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::age::Subject;
 use super::{Execution, LastWrite, Served, Unserved};
-use crate::adopt::{Evaluated, HeldKey, KeyChange, LockCode};
+use crate::adopt::{HeldKey, KeyChange, LockCode};
 use crate::coordinator::keeping::extend::Widening;
 use crate::coordinator::reads::Records;
 use crate::coordinator::tombstones::Confirmations;
@@ -290,10 +290,10 @@ impl Execution<'_> {
         }
     }
 
-    /// Whether the command may change the grant of `record`, which must not be a later one than it was meant for.
-    pub(super) async fn is_meant_for(&mut self, record: &AdoptedRecord, evaluated: &Evaluated) -> bool {
+    /// Whether the command may make `change` to the grant of `record`, which must not be a later one than it was meant for.
+    pub(super) async fn is_meant_for(&mut self, record: &AdoptedRecord, change: &KeyChange) -> bool {
         let margin = Duration::from_millis(self.coordinator.margin_ms());
-        let without_answer = match self.patience.precedence.may_change(record, self.intent(record, evaluated), margin) {
+        let without_answer = match self.patience.precedence.may_change(record, self.intent(record, change), margin) {
             Permission::Granted => return true,
             Permission::Refused => return false,
             // The command may be older than it seems, and its client may have repeated it elsewhere and locked again.
@@ -330,19 +330,16 @@ impl Execution<'_> {
         coordinator.is_older(lock, Subject::Grant, precedence, brief).await
     }
 
-    fn intent(&self, record: &AdoptedRecord, evaluated: &Evaluated) -> Intent {
+    fn intent(&self, record: &AdoptedRecord, change: &KeyChange) -> Intent {
         let compares_value = !self.changes(&[record.value(), b"?"].concat());
-        let as_take = || self.evaluate(None).ok().filter(|on_free| matches!(on_free.change, KeyChange::Take(..)));
-        let enters = || as_take().is_some();
-        // Such as `SETNX` and `EXPIRE` in a transaction. On one server too, it renews whichever grant it meets.
-        let is_refused_take = || !self.client.has_left() && as_take().is_some_and(|it| it.replies != evaluated.replies);
+        let enters = || self.evaluate(None).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(..)));
         let is_only_match = self.targets().all(|known| known.grant() == record.grant());
         let is_named = compares_value && is_only_match && !self.client.has_left();
         let target = if is_named { Target::Named } else { Target::Any };
 
-        match &evaluated.change {
+        match change {
             KeyChange::Release => Intent::Release(target),
-            KeyChange::Renew(_) if compares_value || is_refused_take() => Intent::Keep,
+            KeyChange::Renew(_) if compares_value => Intent::Keep,
             KeyChange::Overwrite(value, _) if compares_value && (value == record.value() || enters()) => Intent::Keep,
             _ => Intent::Other(target),
         }
