@@ -609,6 +609,18 @@ impl<W: Clone, E: Clone> Queues<W, E> {
                 waiter.wake(&mut self.woken);
             }
         }
+        self.settle_if_head_sleeps(name);
+    }
+
+    /// A waiter may also become the head in its sleep, and then makes no attempt for which a newcomer could wait.
+    fn settle_if_head_sleeps(&mut self, name: &Name) {
+        let unsettled = self.lines.get(name).filter(|line| !line.is_settled);
+        let head = unsettled.and_then(|line| self.waiters.get(&line.front().next()?));
+        let sleeps = head.is_some_and(|it| it.state == State::Asleep && self.step_of(it) == Step::Sleep);
+
+        if sleeps && let Some(line) = self.lines.get_mut(name) {
+            line.is_settled = true;
+        }
     }
 
     fn ready_waiters(&self, name: &Name) -> Vec<WaiterId> {
