@@ -69,8 +69,10 @@ impl Precedence {
     ///
     /// `slack` is for an answer's way, and must be below the margin by which records outlive their ttl.
     pub fn is_older(&self, (earliest, latest): (Moment, Moment), slack: Duration) -> Option<bool> {
-        let is_before_read =
-            |(resumed, read_at): (Moment, Moment)| resumed <= earliest && latest <= read_at.after(slack);
+        // The slack alone would admit a grant that follows the stall, for a request that was read at its very end.
+        let is_before_read = |(resumed, read_at): (Moment, Moment)| {
+            (resumed..read_at).contains(&earliest) && latest <= read_at.after(slack)
+        };
         if latest <= self.arrived.after(slack) || self.after_stall.is_some_and(is_before_read) {
             return Some(true);
         }

@@ -56,6 +56,7 @@ fn which_write_precedes_a_command() {
         (true, 3_000, 3_125, Some(true)),
         (true, 2_999, 3_100, Some(false)),
         (true, 3_000, 3_126, Some(false)),
+        (true, 3_100, 3_110, Some(false)),
     ] {
         let mut precedence = precedence();
         if has_stalled {
