@@ -124,3 +124,15 @@ fn a_reentry_is_in_time_although_a_granter_refuses_writes() {
         expect(&schedule, |world| world.held() == 1 && world.lost() == 0);
     }
 }
+
+/// B misses two renewals, and still has the lock when it returns. Its record expires about when A fails.
+#[test]
+fn a_holder_survives_the_late_expiry_of_a_record_and_a_failure() {
+    for (kind, renewal) in
+        [(Kind::Plain, Renewal::Plain), (Kind::Plain, Renewal::Session), (Kind::Adopted, Renewal::Plain)]
+    {
+        let holder = Client { kind, renewal, ttl: 20_000, ..HOLDER };
+        let events = [(0, Run(holder)), (4_000, Cut(P0, B, 11_000)), (19_900, Stop(A, Wipe, EVER))];
+        expect(&Schedule::new(45_000, events), |world| world.held() == 1 && world.lost() == 0);
+    }
+}

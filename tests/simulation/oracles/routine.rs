@@ -10,7 +10,7 @@ use super::contention::LASTING;
 use super::records::Record;
 use super::{Excuse, Key, Lock, Oracle, Reply};
 use crate::clients::{Ending, Kind};
-use crate::hosts::NONE;
+use crate::hosts::{Hosts, MASTERS, MEMBERS, NONE};
 use crate::schedule::Ms;
 use crate::world::World;
 
@@ -87,12 +87,13 @@ impl World {
         }
     }
 
-    /// `primaries --wait` has returned, so the locks that were held when it `began` must be on all members.
-    pub(crate) fn restart_allowed(&mut self, began: Ms) {
+    /// `primaries --wait` has returned, so the locks that were held when it `began` must have been on all members
+    /// during its `last_check`. A record that has missed a renewal can expire at any time after it was scanned.
+    pub(crate) fn restart_allowed(&mut self, began: Ms, last_check: Ms) {
         self.verdict.count("routine failures");
         for id in self.ledger.held.clone() {
             let grant = &self.ledger.grants[id];
-            let lacking = self.truth.sets[0].listed & !self.storing(id);
+            let lacking = self.truth.sets[0].listed & !self.storing_since(id, last_check);
             let is_old = self.ledger.request_of(id).answered + DELAY < self.now;
             let is_lasting = grant.is_relied_on(self.now + DELAY) && !grant.is_lost;
             let is_being_taken_over =
@@ -104,6 +105,16 @@ impl World {
                 self.judge(Oracle::Restart, Some(grant.lock()), excuse, what);
             }
         }
+    }
+
+    fn storing_since(&self, id: usize, since: Ms) -> Hosts {
+        let grant = &self.ledger.grants[id];
+        let is_copy = |it: &&Record| {
+            since < it.until && self.is_master(it.server) && grant.owns(&it.value) && !it.is_placeholder()
+        };
+        let members =
+            |key| self.ledger.locks[key].all_records().filter(is_copy).map(|it| it.server % MEMBERS).collect();
+        grant.keys.iter().fold(MASTERS, |all, key| all & members(key))
     }
 
     pub(crate) fn restart_refused(&mut self, began: Ms, obstacles: &[Obstacle]) {

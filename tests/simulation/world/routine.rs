@@ -72,7 +72,7 @@ async fn wait_for_primaries() {
         let obstacles = check(host).await;
         if wait.handle_check(obstacles.as_ref().is_some_and(Vec::is_empty), since(began)) {
             note(None, || "* `primaries --wait` returns".to_owned());
-            return with(|world| world.restart_allowed(began));
+            return with(|world| world.restart_allowed(began, asked));
         }
         if now() > began + LONGEST_WAIT {
             return with(|world| world.restart_refused(began, &obstacles.unwrap_or_default()));
