@@ -160,7 +160,8 @@ class Pod:
     def within(self, command):
         """Returns a command line that runs `command` in the container."""
         variables = [f"{entry['name']}={self.variable(entry)}" for entry in self.container.get("env", [])]
-        mounts = 'mount --bind "$0/etc" /etc && mount --bind "$0/run" /run && cd /run && exec "$@"'
+        (self.root / "dev/shm").mkdir(parents=True, exist_ok=True)
+        mounts = 'for path in /etc /run /dev/shm; do mount --bind "$0$path" $path || exit; done; cd /run && exec "$@"'
         enter = ["nsenter", f"--net=/run/netns/{self.network}", "unshare", "--mount", "sh", "-c", mounts, self.root]
         return [*enter, "env", "-i", f"PATH={os.environ['PATH']}", *variables, *command]
 

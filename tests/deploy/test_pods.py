@@ -30,6 +30,12 @@ def noted(release, words):
     return re.search(rf"exec -it deployment/{deployment} -- (.* {words})$", release.notes, re.M)[1].split()
 
 
+def zombies() -> set[str]:
+    """Returns the IDs of the shells that were orphaned. This process is PID 1, and like a proxy it reaps none."""
+    children = Path("/proc/1/task/1/children").read_text().split()
+    return {child for child in children if "(bash) Z" in Path(f"/proc/{child}/stat").read_text()}
+
+
 class Pods(unittest.TestCase):
     def cluster(self, resources=(), secrets=SECRETS):
         cluster = Cluster(resources, secrets)
@@ -109,7 +115,14 @@ class Pods(unittest.TestCase):
             for primary in primaries:
                 cluster.delete(primary)
             eventually(lambda: not other.get("/ready?for=holders", "admin"), "the outage to be noticed")
+            before = zombies()
+            self.assertTrue(other.passes("readinessProbe"), "a brief outage empties the Service")
+            # The outage goes on.
+            for pod in [failing, other]:
+                last_served = pod.root / "dev/shm/redlock-proxy-served"
+                last_served.write_text(str(int(last_served.read_text()) - 15))
             self.assertEqual([pod.passes("readinessProbe") for pod in [failing, other]], [bool(upstream)] * 2)
+            self.assertLessEqual(zombies(), before)
             if upstream:
                 self.assertEqual(ask(failing, "SET", "cart", "apples"), ["OK"])
                 other.process.send_signal(signal.SIGSTOP)

@@ -64,7 +64,6 @@ spec:
           # A proxy that cannot grant locks gets no clients, unless ordinary commands or, after a data loss, holders need
           # it. It must leave and return quickly, while their validity lasts.
           readinessProbe:
-            {{- if .Values.config.upstream }}
             exec:
               command:
                 - bash
@@ -72,10 +71,8 @@ spec:
                 - | {{- .Files.Get "files/serves.bash" | trim | nindent 18 }}
                 - serves
                 - {{ $name }}-admin.{{ .Release.Namespace }}.svc
+                - {{ if .Values.config.upstream }}relays{{ else }}locks{{ end }}
             timeoutSeconds: 5
-            {{- else }}
-            httpGet: {path: "/ready?for=holders", port: admin}
-            {{- end }}
             periodSeconds: 1
             failureThreshold: 2
           lifecycle:
