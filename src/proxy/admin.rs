@@ -103,11 +103,11 @@ impl Admin {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Serves the requests on one connection.
+    /// Serves one request. With keep-alive, open status pages would occupy all slots, and health checks would fail.
     async fn serve_connection(self: Arc<Self>, socket: Socket) {
         let answer = service_fn(|request| self.answer(request).map(Ok::<_, Infallible>));
         let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(ADMIN_HEADER_TIME);
+        http.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(ADMIN_HEADER_TIME);
         if let Err(error) = http.serve_connection(TokioIo::new(socket), answer).await {
             tracing::debug!(%error, "a connection to admin.listen has failed");
         }

@@ -195,7 +195,7 @@ pub const CERTIFICATE_LOG_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
 /// Maximum length of a pattern in `metrics.lock_patterns`, in bytes.
 pub const LOCK_PATTERN_BYTES: usize = 200;
 /// Maximum number of concurrent connections to `admin.listen`.
-pub const ADMIN_CONNECTIONS: usize = 16;
+pub const ADMIN_CONNECTIONS: usize = 32;
 /// Maximum lifetime of an admin connection, after which it is closed to free its slot.
 pub const ADMIN_CONNECTION_TIME: Duration = Duration::from_secs(60);
 /// Timeout for reading the HTTP request headers on an admin connection.
@@ -231,8 +231,8 @@ pub const LOBBY_THRESHOLD: u64 = 512;
 pub const LOBBY_BATCH: usize = 256;
 /// Maximum number of concurrent lingering closes for rejected clients. Further ones are closed immediately.
 pub const LINGERING_REJECTIONS: usize = 32;
-/// File descriptors reserved for purposes other than clients and primaries: listeners, rejected clients, standard
-/// streams and the runtime.
+/// File descriptors reserved for purposes other than clients and primaries: listeners, rejected clients, admin
+/// connections, standard streams and the runtime.
 pub const RESERVED_DESCRIPTORS: u64 = 96;
 
 /// Longest `key_prefix`, in bytes.
@@ -376,7 +376,7 @@ const _: () = {
     assert!(QUEUE_ANNOUNCE_INTERVAL.as_millis() * 3 < REMOTE_WAITER_TTL.as_millis());
     // The sum of the longest configurable times stays far from overflowing a 64-bit count of microseconds.
     assert!(RECORD_MS < u64::MAX / 1_000_000);
-    assert!(RESERVED_DESCRIPTORS >= (LISTENERS + LINGERING_REJECTIONS + 32) as u64);
+    assert!(RESERVED_DESCRIPTORS >= (LISTENERS + LINGERING_REJECTIONS + ADMIN_CONNECTIONS + 16) as u64);
     // By default the proxy relays any argument that the protocol allows, and leaves the limit to the upstream.
     assert!(RELAYED_BULK_BYTES_DEFAULT == PROTOCOL_BULK_BYTES.unsigned_abs());
     // The worst case: the round is timed by a slow clock, and the refill's wait by a fast one.

@@ -6,7 +6,8 @@ mod patterns;
 use std::fs;
 
 use redlock_proxy::counters::{Counters, MetricKind};
-use support::{Fleet, Kind, Proxy, Value, run_program, shared, unique_key};
+use redlock_proxy::limits::ADMIN_CONNECTIONS;
+use support::{ByteClient, Fleet, Kind, Proxy, Value, run_program, shared, unique_key};
 
 use crate::common::{
     Page, Rig, SESSION_TTL, admin_address, bind, bound, get, get_until, granted, patient, request, settled, start, take,
@@ -118,6 +119,21 @@ async fn proxy_without_quorum_is_live_but_not_ready() {
     proxy.terminate();
     let ready_page = get_until(&address, "/ready", |page| page.body.contains("shutting down")).await;
     assert_eq!((ready_page.status, get(&address, "/live").await.status), (503, 200));
+}
+
+#[tokio::test]
+async fn open_status_pages_occupy_no_connection() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let (_proxy, address) = start_with_admin(&fleet).await;
+
+    let mut viewers = Vec::new();
+    for _ in 0..=ADMIN_CONNECTIONS {
+        let mut viewer = ByteClient::connect(&address).await;
+        viewer.send_raw("GET /state HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
+        let response = String::from_utf8_lossy(&viewer.read_to_end().await).into_owned();
+        assert!(response.starts_with("HTTP/1.1 200") && response.contains("connection: close"), "{response}");
+        viewers.push(viewer);
+    }
 }
 
 #[tokio::test]
