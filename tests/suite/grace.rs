@@ -304,3 +304,20 @@ async fn the_locks_of_a_surviving_primary_are_listed_and_named_in_the_plan() {
     let plan = proxy.command(&["RPRIMARIES", "BEGIN", "NOW"]).await.items()[1].text();
     assert!(plan.contains("incomplete") && plan.ends_with(": permits, plain, readers"), "{plan}");
 }
+
+#[tokio::test]
+async fn the_plan_tells_a_failed_search_from_an_empty_one() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(&fleet)).await;
+    take(&proxy, "job", &[]).await;
+    lose(&mut fleet, 3).await;
+    eventually(async || proxy.counter("quarantines").await >= 3, "all quarantines").await;
+
+    let plan = async || proxy.command(&["RPRIMARIES", "BEGIN", "NOW"]).await;
+    let is_plain = |plan: Value| plan.items()[0].text() == "planned" && !plan.items()[1].text().contains("search");
+    eventually(async || is_plain(plan().await), "a search that finds nothing").await;
+
+    assert_eq!(fleet[2].command(&["ACL", "SETUSER", "default", "-scan"]).await, Value::ok());
+    let plan = plan().await.items()[1].text();
+    assert!(plan.contains("timed out or failed") && plan.ends_with("`redlock-proxy locks`"), "{plan}");
+}

@@ -27,6 +27,8 @@ struct Listing<'a> {
     /// for their total size.
     remaining_count: usize,
     bytes: usize,
+    /// Whether the scans have ended, and have left out no primary that could reveal another lock.
+    is_finished: bool,
 }
 
 /// Why an RLOCKS command could not finish listing the held locks.
@@ -59,17 +61,18 @@ pub(super) async fn list(
     }
 }
 
-/// Returns up to `count` locks that are found quickly. Scanning a primary with application data can take minutes.
+/// Returns up to `count` locks that are found quickly. Scanning a primary with application data can take minutes, so
+/// this is `None` if none was found by a search that timed out or failed.
 pub(super) async fn sample(
     count: usize,
     user: Option<&User>,
     service: &Arc<Service>,
     client: &ClientPresence,
-) -> Vec<HeldLock> {
+) -> Option<Vec<HeldLock>> {
     let command = Rlocks { pattern: Bytes::from_static(b"*"), count, owner: None, has_details: false };
     let mut listing = Listing::new(count, user, service, client);
     let _ = timeout(PLAN_LISTING_TIME, listing.fill(&command)).await;
-    listing.locks
+    (listing.is_finished || !listing.locks.is_empty()).then_some(listing.locks)
 }
 
 impl<'a> Listing<'a> {
@@ -82,6 +85,7 @@ impl<'a> Listing<'a> {
             names: HashSet::new(),
             remaining_count: count,
             bytes: LISTED_LOCKS_BYTES.min(service.limits.output_buffer_bytes / 2),
+            is_finished: false,
         }
     }
 
@@ -116,6 +120,9 @@ impl<'a> Listing<'a> {
                 Err(ListError::Holders(reason)) => return Err(reason.into_text()),
             }
         }
+
+        let has_skipped_member = is_incomplete && readable < snapshot.quorum.total();
+        self.is_finished = missing == 0 && !has_skipped_member;
 
         match failure {
             _ if is_incomplete && !self.locks.is_empty() => Ok(()),

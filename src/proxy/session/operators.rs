@@ -19,6 +19,8 @@ use crate::protocol::Reply;
 use crate::telemetry::text;
 
 const NO_PRIMARIES: &str = "ERR this proxy has no primaries of its own";
+const UNFINISHED_SEARCH: &str =
+    ". The search for locks timed out or failed, so some may still be held; see `redlock-proxy locks`";
 
 /// Runs RPRIMARIES APPLY or BEGIN, and logs any change. If there is a user, steps that change nothing are logged too.
 pub(super) async fn apply_primaries(
@@ -40,7 +42,10 @@ pub(super) async fn apply_primaries(
 
     let mut sentence = applied.to_string();
     if matches!(applied, Applied::Planned(..) | Applied::PlannedNow(..)) {
-        sentence += &name_locks(&Box::pin(listing::sample(PLAN_LISTED_LOCKS, user, service, presence)).await);
+        match Box::pin(listing::sample(PLAN_LISTED_LOCKS, user, service, presence)).await {
+            Some(locks) => sentence += &name_locks(&locks),
+            None => sentence += UNFINISHED_SEARCH,
+        }
     }
 
     let client = &command.client;
