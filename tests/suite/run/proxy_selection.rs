@@ -95,3 +95,22 @@ async fn one_address_is_retried_until_the_balancer_notices() {
     }
     succeeds(&["run", "--ttl", "10s", &unique_key("whom"), "true"], &frozen.address(), 1).await;
 }
+
+#[tokio::test]
+async fn redials_extend_neither_a_timeout_nor_an_explicit_wait() {
+    let closing = Relay::start("127.0.0.1:1");
+    let once = ran(&["extend", "--wait", "0s", "job", "token"], &closing.address()).await;
+    assert_eq!((once.status, closing.accepted()), (Some(69), 1), "{once:?}");
+
+    // The message has the timeout of the last connection, which gets only what the others have left.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = silent.local_addr().expect("it is bound").to_string();
+    let (job, unlock) = tokio::join!(
+        ran(&["run", "--ttl", "10s", "job", "true"], &address),
+        ran(&["unlock", "job", "token"], &address)
+    );
+    for ended in [job, unlock] {
+        assert_eq!(ended.status, Some(69), "{ended:?}");
+        assert!(ended.errors.contains("no answer within") && !ended.errors.contains("within 10"), "{ended:?}");
+    }
+}

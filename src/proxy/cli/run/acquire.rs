@@ -12,7 +12,7 @@ use redlock_proxy_client::{Error, Lock};
 use tokio::time::sleep;
 
 use super::client::{Connection, Failure, Link, LockClient, current, now, value};
-use super::liveness::Probes;
+use super::liveness::{Probes, probe};
 use super::options::RequestArgs;
 use crate::cli::args::shown;
 use crate::cli::proxy::{Fields, Status, duration, printable};
@@ -97,7 +97,7 @@ async fn retry(
     let lock = &request.lock();
     let deadline = now().after(request.options.wait.unwrap_or_default());
     let probes = Probes::new(request.times.ttl, client.proxies);
-    let mut strategy = ProbedWait { request, lock, deadline, max_wait, probes, watched: None, on_wait };
+    let mut strategy = ProbedWait { request, lock, began: now(), deadline, max_wait, probes, watched: None, on_wait };
 
     // A mere label gets a random suffix, or two processes with the same label would take the lock over from each other.
     let label = label(request);
@@ -114,6 +114,7 @@ async fn retry(
 struct ProbedWait<'a, F> {
     request: &'a Request<'a>,
     lock: &'a Lock,
+    began: Moment,
     deadline: Moment,
     max_wait: Duration,
     probes: Probes,
@@ -157,6 +158,13 @@ impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
         }
         if may_retry && self.watched.is_none() {
             self.watched = Some((self.probes.check(client).await?, Connection::default()));
+        }
+
+        // A silent address gets one reply time in all, however often it is dialed.
+        let is_last_redial = !may_retry && client.proxies.cycles() > 0 && self.deadline.has_passed();
+        let time_left = self.began.after(self.reply_time()).remaining();
+        if is_last_redial && !time_left.is_zero() {
+            probe(client, Duration::from_secs(time_left.as_secs().max(1))).await?;
         }
 
         let (proxy, connection) = current(client);

@@ -33,15 +33,9 @@ impl Probes {
         let has_alternative = client.proxies.untried() > 1;
         // With a short ttl, the handshake with a distant proxy may take longer than a probe.
         let time_limit = if has_alternative { self.timeout } else { self.timeout.max(RUN_CONNECT_TIMEOUT) };
-        let (proxy, connection) = current(client);
-        let status = match connection.ask(proxy, &Status::REQUEST, time_limit).await {
-            Ok(info) => Status::of(&info),
-            // The request itself will get the more useful error.
-            Err(RequestError::Reply(_)) => Status::of(&Answer::Null),
-            Err(error) => return Err(error),
-        };
+        let status = probe(client, time_limit).await?;
         if !status.has_quorum && has_alternative {
-            return Err(no_quorum(proxy));
+            return Err(no_quorum(current(client).0));
         }
         Ok(status)
     }
@@ -71,6 +65,17 @@ impl Probes {
             spare.truncate(RUN_PROBE_SPARE_CONNECTIONS);
             sleep(self.timeout / RUN_PROBE_ATTEMPTS).await;
         }
+    }
+}
+
+/// Queries the current proxy on the client's own connection. Unlike a request, this leaves nothing in doubt if it fails.
+pub(super) async fn probe(client: &mut LockClient, time_limit: Duration) -> Result<Status, RequestError> {
+    let (proxy, connection) = current(client);
+    match connection.ask(proxy, &Status::REQUEST, time_limit).await {
+        Ok(info) => Ok(Status::of(&info)),
+        // The request itself will get the more useful error.
+        Err(RequestError::Reply(_)) => Ok(Status::of(&Answer::Null)),
+        Err(error) => Err(error),
     }
 }
 

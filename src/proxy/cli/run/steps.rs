@@ -15,6 +15,7 @@ use redlock_proxy_client::{Error, Lock};
 use super::acquire::{Request, take};
 use super::client::{Failure, LockClient, now, open};
 use super::embedded::check_config;
+use super::liveness::probe;
 use super::nesting::TOKEN_VARIABLE;
 use super::options::{RequestArgs, SourceArgs, check_ttl};
 use super::signals::{CommandSignals, Received, is_terminating};
@@ -135,7 +136,7 @@ pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
 /// Runs `redlock-proxy extend`: makes a held lock last for `--ttl` from now.
 pub(in crate::cli) fn extend(ExtendArgs { ttl, within, holder }: &ExtendArgs) -> ExitCode {
     let began = now();
-    holder.step("extend").run(async |client| {
+    holder.run("extend", async |client| {
         check_ttl(*ttl).map_err(Failure::Invalid)?;
         let lock = &Lock::new(&holder.key);
         let token = &holder.token()?;
@@ -184,7 +185,7 @@ async fn send_within<'a>(
 
 /// Runs `redlock-proxy unlock`: releases a held lock.
 pub(in crate::cli) fn unlock(UnlockArgs { holder }: &UnlockArgs) -> ExitCode {
-    holder.step("unlock").run(async |client| {
+    holder.run("unlock", async |client| {
         let release = Command::Unlock { lock: &Lock::new(&holder.key), token: &holder.token()? };
         match holder.send(client, release).await? {
             Value::Int(0) => Err(not_held()),
@@ -201,8 +202,18 @@ fn not_held() -> Failure {
 }
 
 impl HolderArgs {
-    fn step(&self, name: &'static str) -> Step<'_> {
-        Step { name, key: &self.key, source: &self.source, verbose: self.verbose, conflict_status: 0 }
+    fn run(
+        &self,
+        name: &'static str,
+        action: impl AsyncFnOnce(&mut LockClient) -> Result<String, Failure>,
+    ) -> ExitCode {
+        let step = Step { name, key: &self.key, source: &self.source, verbose: self.verbose, conflict_status: 0 };
+        step.run(async |client| {
+            if self.wait.is_some() {
+                client.redials_until = None;
+            }
+            action(client).await
+        })
     }
 
     /// Returns the token from the argument or the environment. It may be the whole output of `lock`, with its line ends
@@ -216,8 +227,14 @@ impl HolderArgs {
         })
     }
 
-    /// Sends `command` until a proxy decides it. Retries for up to `--wait`, and at least as long as a balancer needs.
+    /// Sends `command` until a proxy decides it. Retries for up to `--wait`, or else for as long as a balancer needs.
     async fn send(&self, client: &mut LockClient, command: Command<'_>) -> Result<Value, Failure> {
+        // Two connections share the timeout, since a balancer may send the first to a frozen proxy.
+        if client.redials_until.is_some() && client.proxies.count() == 1 {
+            while let Err(error) = probe(client, RUN_STEP_TIMEOUT / 2).await {
+                client.fail_over(&error, Duration::ZERO).await?;
+            }
+        }
         Ok(client.request(command, RUN_STEP_TIMEOUT, now().after(self.wait.unwrap_or_default())).await?)
     }
 }
