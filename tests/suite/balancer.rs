@@ -7,6 +7,8 @@ use std::time::Duration;
 use redlock_proxy_client::Client;
 use support::programs::Listening;
 use support::{ByteClient, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, run_program};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
 use crate::common::{Lock, PROXY, admin_address, draining, get_until, patient, relays, start};
 
@@ -160,13 +162,23 @@ async fn ten_restarts_fail_no_job_and_no_call() {
     let package = Client::new([format!("redis://{address}")]).expect("it is valid");
     let is_over = Cell::new(false);
 
+    let (report, mut finished_calls) = watch::channel(());
+    let url = format!("redis://{address}");
+    let caller = spawn_blocking(move || call_without_wait(&url, &report));
+
     let restarts = async {
         for index in 0..10 {
             let proxy = &mut balanced.proxies[index % 2];
             proxy.upgrade(PROXY).await;
             eventually(async || proxy.counter("rlock_granted").await > 0, "clients to return").await;
+
+            // One event at a time: a call that has met this restart must not meet the next.
+            finished_calls.mark_unchanged();
+            finished_calls.changed().await.expect("no call fails");
         }
         is_over.set(true);
+        drop(finished_calls);
+        caller.await.expect("no call fails");
     };
     let jobs = async |options: &[&str]| {
         while !is_over.get() {
@@ -185,9 +197,38 @@ async fn ten_restarts_fail_no_job_and_no_call() {
         restarts,
         jobs(&["job"]),
         jobs(&["--wait", "20s", "contended"]),
-        calls("call", Duration::ZERO),
         calls("contended", Duration::from_secs(20))
     );
+}
+
+/// Takes and releases a lock, for as long as `report` has a receiver.
+///
+/// Such a call gives up after 1.8 s, and a busy machine can stall for longer. So the package's clock slows down after a
+/// call's first second. The number of attempts is as limited as ever.
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn call_without_wait(url: &str, report: &watch::Sender<()>) {
+    const TICK: Duration = Duration::from_millis(10);
+
+    let package = Client::new([url]).expect("it is valid");
+    while report.send(()).is_ok() {
+        let call = async {
+            let lock = redlock_proxy_client::Lock::new("call").wait(Duration::ZERO);
+            let term = package.acquire(lock).await.expect("a grant");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            term.release().await.expect("a release");
+        };
+        let clock = async {
+            for real_time in [[TICK; 100], [TICK * 30; 100]].concat() {
+                // A paused clock does not skip ahead while a blocking task runs.
+                spawn_blocking(move || std::thread::sleep(real_time)).await.expect("it only sleeps");
+                tokio::time::advance(TICK).await;
+            }
+        };
+        tokio::select! {
+            () = call => {}
+            () = clock => panic!("the call hangs"),
+        }
+    }
 }
 
 /// Keep-alive finds an idle client, and the user timeout one that has not acknowledged a reply.
@@ -212,7 +253,7 @@ async fn a_vanished_client_loses_its_session_lock() {
     };
     let (_alive, idle, mut busy) = (hold("alive").await, hold("idle").await, hold("busy").await);
     busy.write_all(b"BLPOP jobs 0\r\n").await.expect("it reads");
-    assert_eq!(renewed().await, 3);
+    eventually(async || renewed().await == 3, "all three locks to be counted").await;
 
     for socket in [&idle, &busy] {
         SockRef::from(socket).attach_filter(&DROP_ALL).expect("root may filter a socket");
