@@ -129,8 +129,9 @@ async fn a_proxy_that_is_cut_off_loses_its_clients() {
         route.refuse();
         route.reset();
     }
-    eventually(async || balanced.grants_to_all().await, "the check to fail").await;
+    // A request before this could be on one of the connections that are closed.
     client.expect_closed().await;
+    assert!(balanced.grants_to_all().await);
 }
 
 #[tokio::test]
