@@ -5,8 +5,7 @@
 use bytes::Bytes;
 use redlock_resp::CommandError;
 
-use crate::lua::KeyTemplate;
-use crate::one_key::{OneKey, deletes};
+use crate::one_key::OneKey;
 use crate::{Adopt, HeldKey, Instruction, KeyChange, LockCode, ScriptDigest, ScriptTexts};
 
 /// What a request on pending keys is.
@@ -71,7 +70,7 @@ impl Adopt {
         }
 
         let selects = lua.literals().any(|name| name.eq_ignore_ascii_case(b"select"));
-        if selects && code.is_any_trial(|key, _| key.selected.iter().any(|number| *number != i64::from(database))) {
+        if selects && code.is_any_trial(|key| key.selected.iter().any(|number| *number != i64::from(database))) {
             let reason = "it selects another database than its connection's, where a pending lock cannot be found";
             return Err(call.digest.refused(lock, reason.to_owned()));
         }
@@ -92,30 +91,11 @@ impl LockCode {
         [None].into_iter().chain(holders.map(|value| Some(HeldKey::by_value(Bytes::copy_from_slice(value), 0))))
     }
 
-    /// Whether the script with this `text` appears to use a key that is not among its `keys`.
-    pub(crate) fn has_undeclared_keys(&self, text: &Bytes, keys: &[Bytes]) -> bool {
-        let used = KeyTemplate::find_used(text);
-        if !used.iter().all(KeyTemplate::is_unknown) {
-            return true;
-        }
-
-        let is_undeclared = |write: &[Bytes]| match write {
-            [name, written @ ..] if deletes(name) => written.iter().any(|key| !keys.contains(key)),
-            [_, key, ..] => !crate::is_publish(write) && !keys.contains(key),
-            _ => false,
-        };
-        // A trial ends at the read of any key but the lock.
-        !used.is_empty()
-            && self.is_any_trial(|key, refusal| {
-                (refusal.is_some() && keys.len() == 1) || key.deferred.iter().any(|write| is_undeclared(write))
-            })
-    }
-
-    fn is_any_trial(&self, is_meant: impl Fn(&OneKey<'_>, Option<CommandError>) -> bool) -> bool {
+    fn is_any_trial(&self, is_meant: impl Fn(&OneKey<'_>) -> bool) -> bool {
         self.trial_states().any(|held| {
             let mut key = OneKey::new(self.resource.as_bytes(), held.as_ref(), Some(0));
-            let refusal = self.run(&mut key).err();
-            is_meant(&key, refusal)
+            let _ = self.run(&mut key);
+            is_meant(&key)
         })
     }
 }

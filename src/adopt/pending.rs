@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use redlock_resp::{CommandError, Reply, glob};
 
-use crate::lua::Access;
+use crate::lua::{Access, KeyTemplate};
 use crate::{Adopt, Form, Instruction, LockCode, ScriptDigest, glob_matches};
 
 /// A switch key is this, followed by its pattern.
@@ -132,12 +132,17 @@ impl LockCode {
         head.into_iter().chain(keys).chain(arguments).collect()
     }
 
+    /// Whether the guard needs a global transaction on Dragonfly, which refuses that inside `MULTI`.
+    pub fn has_global_guard(&self) -> bool {
+        self.flags_line(SwitchKeys::Declared).contains(UNDECLARED_KEYS)
+    }
+
     /// Returns the first line of that request's script, with the flags of the client's own scripts.
     fn flags_line(&self, form: SwitchKeys) -> String {
         let mut flags = BTreeSet::new();
         let mut has_undeclared_keys = form == SwitchKeys::Undeclared;
         for instruction in &self.instructions {
-            let Instruction::Script(lua, call) = instruction else { continue };
+            let Instruction::Script(lua, _) = instruction else { continue };
             let line = lua.text.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default();
             let line = str::from_utf8(line).unwrap_or_default().trim_end();
             if line.starts_with("#!") && self.instructions.len() == 1 {
@@ -148,7 +153,7 @@ impl LockCode {
             match line.strip_prefix(DRAGONFLY_FLAGS) {
                 Some(own) => flags.extend(own.split(char::is_whitespace).take(1).flat_map(|own| own.split([',', ';']))),
                 // The line below overrides the server's default flags, on which the script may rely.
-                None => has_undeclared_keys |= self.has_undeclared_keys(&lua.text, &call.keys),
+                None => has_undeclared_keys |= KeyTemplate::is_any_in(&lua.text),
             }
         }
 

@@ -21,12 +21,13 @@ pub enum Cause {
     Rights,
     Databases,
     Cluster,
+    Upstream,
     Busy,
     Unchecked,
 }
 
 impl Cause {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Ttl,
         Self::Expiry,
         Self::Code,
@@ -36,6 +37,7 @@ impl Cause {
         Self::Rights,
         Self::Databases,
         Self::Cluster,
+        Self::Upstream,
         Self::Busy,
         Self::Unchecked,
     ];
@@ -52,6 +54,7 @@ impl Cause {
             Self::Rights => "rights",
             Self::Databases => "databases",
             Self::Cluster => "cluster",
+            Self::Upstream => "upstream",
             Self::Busy => "busy",
             Self::Unchecked => "unchecked",
         }

@@ -50,9 +50,6 @@ pub struct Survey {
     script_calls: Sampler,
     deletions: Sampler,
     awaited: Awaited,
-    /// The unseen scripts that have not been called here since a `SCRIPT FLUSH`.
-    flushed: Mutex<Vec<ScriptDigest>>,
-    has_flushed: AtomicBool,
 }
 
 /// Counts calls by a hash of their kind.
@@ -119,26 +116,6 @@ impl Survey {
             found.conclude(texts);
         }
         (patterns, self.is_incomplete.load(Ordering::Relaxed))
-    }
-
-    /// Notes a relayed `SCRIPT FLUSH`. Only the first client after it resends a script, and may not use this proxy.
-    pub fn note_flush(&self) {
-        let unseen = self.lock().values().flat_map(|found| found.unseen.iter().copied()).collect();
-        *self.flushed.lock().unwrap_or_else(PoisonError::into_inner) = unseen;
-        self.has_flushed.store(true, Ordering::Relaxed);
-    }
-
-    pub fn has_flushed(&self) -> bool {
-        self.has_flushed.load(Ordering::Relaxed)
-    }
-
-    /// Whether this is the first call of an unseen script since the flush, which is then to get `NOSCRIPT`.
-    pub fn take_flushed(&self, digest: ScriptDigest) -> bool {
-        let mut flushed = self.flushed.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_first = flushed.contains(&digest);
-        flushed.retain(|other| *other != digest);
-        self.has_flushed.store(!flushed.is_empty(), Ordering::Relaxed);
-        is_first
     }
 
     /// Begins a period, whose first lock commands are all noted.

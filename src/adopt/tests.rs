@@ -502,7 +502,8 @@ fn only_undeclared_keys_make_a_pending_script_global() {
     let adopt = Adopt::with_pending(Vec::new(), vec!["lock:*".into()], HashMap::new()).unwrap();
     for (command, script, sent, is_global) in [
         ("EVAL", "for _, key in ipairs(KEYS) do redis.call('del', key) end", "EVAL", false),
-        ("EVAL", "local function drop(key) redis.call('del', key) end drop(KEYS[1])", "EVAL", false),
+        ("EVAL", "for _, k in ipairs(KEYS) do end for _, k in ipairs(ARGV) do redis.call('get', k) end", "EVAL", true),
+        ("EVAL", "for _, k in ipairs(KEYS) do k = ARGV[1] redis.call('get', k) end", "EVAL", true),
         ("EVAL_RO", "for _, key in pairs(KEYS) do redis.call('get', key) end", "EVAL_RO", false),
         ("EVAL", "for _, key in ipairs(ARGV) do redis.call('del', key) end", "EVAL", true),
         ("EVAL", "redis.call('incr', KEYS[2] .. ':count')", "EVAL", true),

@@ -169,8 +169,10 @@ pub(super) struct UpstreamRelay {
     transaction: Option<Box<adopting::LockTransaction>>,
     /// Whether the client has sent a command on an adopted lock.
     uses_adopted: bool,
-    /// The database of the client's last `SELECT`, even if that was pipelined or refused.
+    /// The database of the client's last `SELECT`, even if that was refused in a pipeline or a transaction.
     selected: Option<u32>,
+    /// The previous database, while the next reply is that of a `SELECT`.
+    selected_before: Option<u32>,
     script_lookup: ScriptLookup,
     /// `None` until the client uses a pending key.
     pending: Option<Box<pending::PendingKeys>>,
@@ -224,6 +226,7 @@ impl UpstreamRelay {
             client_state: ClientState::default(),
             transaction: None,
             selected: None,
+            selected_before: None,
             script_lookup: ScriptLookup::Idle,
             pending: None,
             uses_adopted: false,

@@ -29,7 +29,8 @@ pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
     if relayed.iter().any(|found| found.number("unseen") == Some(1)) {
         print(
             "An unseen script works until the switch, which needs its text. If the clients resend scripts after NOSCRIPT, as\n\
-             most do, send SCRIPT FLUSH through this proxy. Otherwise load the scripts through it with SCRIPT LOAD.\n",
+             most do, send SCRIPT FLUSH once all of them use the proxies. Otherwise, or to see a verdict now, load the\n\
+             scripts through this proxy with SCRIPT LOAD.\n",
         );
     }
     if has_shards(proxies).await? {

@@ -21,11 +21,6 @@ pub(super) fn lacks_pattern(proxy: Fields<'_>) -> Option<String> {
 
 /// Returns why locks would fail at this proxy after the switch.
 pub(super) fn objections(proxy: Fields<'_>, accepted: &[String]) -> Vec<String> {
-    if has_other_upstream(proxy) {
-        let remedy = "give each application its own `key_prefix`, or repeat this if the upstream has just failed over";
-        return vec![format!("{} has the pattern for another upstream: {remedy}", proxy.text("name"))];
-    }
-
     let text = |cause: &Answer| if let Answer::Bulk(cause) = cause { Some(printable(cause)) } else { None };
     let mut causes: Vec<String> = proxy.list("refusals").iter().filter_map(text).collect();
     if proxy.text("setting") == "adopt_pending" && proxy.number("switched").is_none() {
@@ -39,7 +34,7 @@ pub(super) fn objections(proxy: Fields<'_>, accepted: &[String]) -> Vec<String> 
 }
 
 pub(super) fn has_other_upstream(proxy: Fields<'_>) -> bool {
-    proxy.number("same_upstream") == Some(0)
+    proxy.list("refusals").iter().any(|it| matches!(it, Answer::Bulk(cause) if cause == Cause::Upstream.name()))
 }
 
 /// Returns what `cause` means and its remedy, unless it is accepted.
@@ -62,6 +57,10 @@ pub(super) fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Op
         "cluster" => {
             "has seen signs of cluster clients, which lock on the upstream's nodes: give the locks a plain client, restart that \
              proxy and let them run"
+        }
+        "upstream" => {
+            "appears to have another upstream, whose locks would move too: if it is another application's, remove its pending \
+             pattern until this one has run `adopt clear`. Repeat this if the upstream has just failed over"
         }
         "busy" => "has a transaction or a request on these keys that does not end: repeat this command",
         "unchecked" => "has not answered the check: upgrade it if it is of 0.7, wait 40 s if it has stopped",

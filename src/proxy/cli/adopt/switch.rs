@@ -88,6 +88,11 @@ async fn set_on_upstream(
         return Ok(false);
     }
 
+    // Clients must not wait for a proxy that has died during the prompt.
+    if !args.yes {
+        super::report(proxies, Some(pattern)).await?;
+    }
+
     let outcome = close_and_set(proxies, databases, pattern, accepted).await;
     let reopened = databases.run(proxies, &[b"DEL", &SwitchKey::Closing.of(pattern.as_bytes())]).await;
     outcome.and_then(|is_set| reopened.map(|_| is_set))
@@ -135,12 +140,8 @@ async fn spread(proxies: &mut Proxies, pattern: &str, accepted: &[String]) -> io
     }
 
     let doubt = |proxy: Fields<'_>| match (&*proxy.text("setting"), proxy.number("switched")) {
-        _ if has_other_upstream(proxy) => None,
         ("adopt_pending", None) => explain(proxy, Cause::Unchecked.name(), accepted),
-        ("adopt_pending", Some(0)) => Some(format!(
-            "{} has not read it. If its `upstream` is written differently, let it serve a lock",
-            proxy.text("name")
-        )),
+        ("adopt_pending", Some(0)) => Some(format!("{} has not read it on the primaries", proxy.text("name"))),
         _ => lacks_pattern(proxy),
     };
     Ok(entries(&report(proxies, Some(pattern)).await?, "proxies")?.into_iter().find_map(doubt))

@@ -33,6 +33,7 @@ struct Epochs {
     current: Arc<()>,
     earlier: Vec<Weak<()>>,
     checked_at: Option<Instant>,
+    paused_until: Option<Instant>,
 }
 
 impl Passes {
@@ -43,6 +44,15 @@ impl Passes {
     /// Whether the last check is so recent that the switch may follow it.
     pub(super) fn may_be_closing(&self) -> bool {
         self.epochs().checked_at.is_some_and(|at| at.elapsed() < SWITCH_CLOSING_TIME)
+    }
+
+    /// Delays the requests that could take a lock. 0.8's `adopt switch` follows a passed check without the closing key.
+    pub(super) fn pause(&self) {
+        self.epochs().paused_until = Some(Instant::now() + SWITCH_DRAIN_TIME);
+    }
+
+    pub(super) fn paused_until(&self) -> Option<Instant> {
+        self.epochs().paused_until
     }
 
     /// Waits for the passes that have been issued so far. Returns whether all were dropped in time.

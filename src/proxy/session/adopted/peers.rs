@@ -11,7 +11,7 @@
 //! | `script` | its text, or nothing | The answer, with the question's ID |
 //! | `keep` | a script's text | Sent at a shutdown, for each lock script |
 //! | `check` | pattern | Asks the others to read its switch, and for their [`Findings`] |
-//! | `upstream` | its replication ID, or nothing | Precedes `findings` |
+//! | `upstream` | an [`UpstreamIdentity`] | Precedes `findings` |
 //! | `findings` | those | The answer, with the question's ID |
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -22,6 +22,7 @@ use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::probe::UpstreamIdentity;
 use super::switches::{Findings, Switches};
 use crate::command::adopt::{Adopt, Cause, ScriptDigest, ScriptTexts, shown};
 use crate::coordinator::Coordinator;
@@ -60,15 +61,17 @@ struct State {
 impl State {
     fn awaits_findings(&self, pattern: &[u8]) -> bool {
         let mut pending = self.peers.iter().filter(|(_, (peer, _))| peer.setting_of(pattern) == Some("adopt_pending"));
-        pending.any(|(sender, _)| !self.findings.1.contains_key(sender))
+        pending.any(|(sender, (peer, _))| !peer.is_silent && !self.findings.1.contains_key(sender))
     }
 }
 
 #[derive(Clone)]
 pub(super) struct Peer {
     pub(super) name: String,
-    /// The replication ID of its upstream, at the latest roll call.
-    pub(super) upstream: Option<String>,
+    /// Its upstream, at the latest roll call.
+    pub(super) upstream: Option<UpstreamIdentity>,
+    /// Whether it has missed a roll call, and answered none since. Clients may be waiting for the next, so it is not awaited.
+    is_silent: bool,
     /// The [tags](tag) of its patterns.
     tags: Vec<String>,
 }
@@ -98,7 +101,7 @@ impl Peer {
         let (tags, name) = str::from_utf8(content).ok()?.split_once(' ')?;
         let tags =
             tags.split(',').filter(|tag| tag.len() == 17).take(2 * ADOPTED_PATTERNS).map(str::to_owned).collect();
-        Some(Self { name: shown(name.as_bytes()), upstream: None, tags })
+        Some(Self { name: shown(name.as_bytes()), upstream: None, is_silent: false, tags })
     }
 }
 
@@ -119,7 +122,7 @@ impl Peers {
             scripts: Arc::clone(scripts),
             adopt,
             switches: Arc::clone(switches),
-            own: Peer { name, upstream: None, tags },
+            own: Peer { name, upstream: None, is_silent: false, tags },
             check_permits: Semaphore::new(PEERS),
             lookup_permits: Semaphore::new(SCRIPT_LOOKUPS),
             state: Mutex::default(),
@@ -179,17 +182,17 @@ impl Peers {
 
         let State { peers, findings: (_, findings), .. } = &mut *self.state();
         let others = peers.iter_mut().map(|(sender, (peer, _))| {
+            peer.is_silent = !findings.contains_key(sender);
             (Peer { upstream: peer.upstream.take(), ..peer.clone() }, findings.remove(sender))
         });
-        std::iter::once((Peer { upstream, ..self.own.clone() }, Some(own))).chain(others).collect()
+        std::iter::once((Peer { upstream: Some(upstream), ..self.own.clone() }, Some(own))).chain(others).collect()
     }
 
-    /// Returns this proxy's findings, and the replication ID of its upstream.
-    async fn check(self: &Arc<Self>, pattern: &[u8]) -> (Findings, Option<String>) {
+    /// Returns this proxy's findings, and the identity of its upstream.
+    async fn check(self: &Arc<Self>, pattern: &[u8]) -> (Findings, UpstreamIdentity) {
         join_all(self.switches.unseen(pattern).into_iter().map(|digest| Arc::clone(self).fetch_script(digest))).await;
         self.switches.judge_seen(pattern, &self.scripts);
-        let (mut findings, upstream) =
-            tokio::join!(self.switches.check(pattern), self.switches.upstream.replication_id());
+        let (mut findings, upstream) = tokio::join!(self.switches.check(pattern), self.switches.upstream.identity());
 
         // Some clients ask any server for its slots, to find out whether it is a cluster.
         if self.counters.upstream_cluster_mode.value() == 0 {
@@ -203,7 +206,7 @@ impl Peers {
         tokio::spawn(async move {
             let Ok(_permit) = peers.check_permits.try_acquire() else { return };
             let (findings, upstream) = peers.check(&pattern).await;
-            peers.send(SystemEntropy.jitter(), "upstream", upstream.unwrap_or_default().as_bytes());
+            peers.send(SystemEntropy.jitter(), "upstream", upstream.encode().as_bytes());
             peers.send(id, "findings", findings.encode().as_bytes());
         });
     }
@@ -256,7 +259,11 @@ impl Peers {
                 self.scripts.load(content);
             }
             b"check" => self.answer_check(id, message.slice_ref(content)),
-            b"upstream" => state.peers.get_mut(&sender)?.0.upstream = (!content.is_empty()).then(|| shown(content)),
+            b"upstream" => {
+                let (peer, _) = state.peers.get_mut(&sender)?;
+                peer.upstream = UpstreamIdentity::parse(content);
+                peer.is_silent = false;
+            }
             b"findings" if id == state.findings.0 && state.findings.1.len() < PEERS => {
                 state.findings.1.insert(sender, Findings::parse(content)?);
             }

@@ -18,8 +18,8 @@ const DATABASES: u32 = 16;
 
 pub(in crate::session) struct UpstreamProbe {
     upstreams: Option<Arc<Upstreams>>,
-    /// A digest of the configured addresses or service. Unlike anything that the server stores, it outlasts a restart.
-    pub(super) name: String,
+    /// A digest of the configured addresses or service.
+    name: String,
     /// Whether the upstream has refused a switch key beside another, with `CROSSSLOT`.
     pub(in crate::session) has_slots: AtomicBool,
 }
@@ -29,6 +29,33 @@ pub(super) enum Position {
     Unset,
     Closing,
     Set,
+}
+
+/// What tells one application's upstream from another's.
+#[derive(Clone)]
+pub(super) struct UpstreamIdentity {
+    name: String,
+    /// A master shares it with its replicas, and with no other server. Reading it may need a password.
+    replication_id: Option<String>,
+}
+
+impl UpstreamIdentity {
+    pub(super) fn encode(&self) -> String {
+        format!("{} {}", self.name, self.replication_id.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn parse(content: &[u8]) -> Option<Self> {
+        let (name, id) = str::from_utf8(content).ok()?.split_once(' ')?;
+        Some(Self { name: name.to_owned(), replication_id: (!id.is_empty()).then(|| id.to_owned()) })
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> Option<bool> {
+        Some(self.replication_id.as_ref()? == other.replication_id.as_ref()?)
+    }
+
+    pub(super) fn appears_same(&self, other: &Self) -> bool {
+        self.is_same(other).unwrap_or(self.name == other.name)
+    }
 }
 
 impl UpstreamProbe {
@@ -48,6 +75,16 @@ impl UpstreamProbe {
 
     /// Reads a switch as a client with these `options`. Returns `None` if the upstream does not show it.
     pub(super) async fn position(&self, pattern: &[u8], options: &ConnectOptions) -> Option<Position> {
+        match self.read_position(pattern, options).await {
+            // A pipelined or queued SELECT may have been refused. Every database gets the keys.
+            None if options.database.is_some() => {
+                self.read_position(pattern, &ConnectOptions { database: None, ..options.clone() }).await
+            }
+            position => position,
+        }
+    }
+
+    async fn read_position(&self, pattern: &[u8], options: &ConnectOptions) -> Option<Position> {
         let closing = SwitchKey::Closing.of(pattern);
         let switch = SwitchKey::Switch.of(pattern);
         if !self.has_slots.load(Ordering::Relaxed) {
@@ -69,9 +106,12 @@ impl UpstreamProbe {
         }
     }
 
-    /// Returns the ID that a master shares with its replicas, and with no other server.
-    pub(super) async fn replication_id(&self) -> Option<String> {
-        field_of(&self.ask(&[b"INFO", b"replication"], &ConnectOptions::default()).await?, "master_replid:")
+    pub(super) async fn identity(&self) -> UpstreamIdentity {
+        let info = self.ask(&[b"INFO", b"replication"], &ConnectOptions::default()).await;
+        UpstreamIdentity {
+            name: self.name.clone(),
+            replication_id: info.and_then(|it| field_of(&it, "master_replid:")),
+        }
     }
 
     /// Whether every database has a switch's witness without the switch, as after 0.7's `adopt clear`. This needs no health

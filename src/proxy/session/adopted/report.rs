@@ -20,8 +20,14 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
         check_cluster(&mut answers, service);
         let own_upstream = answers.first().and_then(|(own, _)| own.upstream.clone());
         for (peer, mut findings) in answers {
-            let is_same = own_upstream.as_ref().zip(peer.upstream.as_ref()).map(|(own, other)| own == other);
+            let upstreams = own_upstream.as_ref().zip(peer.upstream.as_ref());
+            let is_same = upstreams.and_then(|(own, other)| own.is_same(other));
+            let is_foreign = upstreams.is_some_and(|(own, other)| !own.appears_same(other));
             if let Some(findings) = &mut findings {
+                // A switch does not affect an application that has finished its move.
+                if is_foreign && peer.setting_of(&pattern) == Some("adopt_pending") {
+                    findings.causes.insert(Cause::Upstream.name().to_owned());
+                }
                 compare_names(findings, &mut all_names);
             }
             proxies.push(map([

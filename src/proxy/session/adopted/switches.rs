@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::passes::{Fallback, Pass, Passes};
 use super::probe::{Position, UpstreamProbe};
@@ -37,8 +37,6 @@ pub(crate) struct Switches {
 struct Pending {
     /// A switch stays set for this proxy, even if the servers lose it.
     is_set: AtomicBool,
-    /// Whether the primaries have shown it for this upstream.
-    is_stored: AtomicBool,
     passes: Passes,
     /// The words and the database of one call of each unseen script.
     unseen: Mutex<HashMap<ScriptDigest, (Vec<Bytes>, u32)>>,
@@ -135,9 +133,17 @@ impl Switches {
 
     async fn pass(&self, pattern: &Bytes, client: &ConnectOptions, fallback: Fallback) -> Option<Pass> {
         let pending = self.patterns.get(pattern)?;
+        let mut kept = None;
         while self.is_unset(pattern) {
-            let pass = pending.passes.issue(pattern);
+            let (pass, not_before) =
+                kept.take().unwrap_or_else(|| (pending.passes.issue(pattern), pending.passes.paused_until()));
+            let is_paused = fallback == Fallback::Error && Some(Instant::now()) < not_before;
             match self.upstream.position(pattern, client).await {
+                // The next check waits for this pass, so that repeated checks cannot starve the request.
+                Some(Position::Unset) if is_paused => {
+                    kept = Some((pass, not_before));
+                    sleep(SWITCH_POLL_INTERVAL).await;
+                }
                 Some(Position::Unset) => return self.is_unset(pattern).then_some(pass),
                 Some(Position::Set) => pending.is_set.store(true, Ordering::Relaxed),
                 None if fallback == Fallback::Guard => return None,
@@ -150,6 +156,12 @@ impl Switches {
             }
         }
         None
+    }
+
+    /// Whether none of `patterns` has been switched in spite of its passes.
+    pub(in crate::session) async fn are_unset(&self, patterns: &[Bytes], client: &ConnectOptions) -> bool {
+        let positions = join_all(patterns.iter().map(|pattern| self.upstream.position(pattern, client))).await;
+        !positions.contains(&Some(Position::Set)) && patterns.iter().all(|pattern| self.is_unset(pattern))
     }
 
     /// Remembers that the upstream has shown the switch of `key` with this number. Returns `None` if there is none.
@@ -276,22 +288,9 @@ impl Switches {
             return Err(CommandError::NoPrimaries.to_string());
         }
 
-        if pending.is_stored.load(Ordering::Relaxed) {
-            return Ok(());
+        if !pending.is_set.load(Ordering::Relaxed) && self.coordinator.is_switched(pattern).await? {
+            pending.is_set.store(true, Ordering::Relaxed);
         }
-        let Some(is_own) = self.coordinator.read_switch(pattern, &self.upstream.name).await? else { return Ok(()) };
-
-        // It is another application's, unless this upstream has it too.
-        if !is_own {
-            let is_set = !self.is_unset(pattern)
-                || self.upstream.position(pattern, &ConnectOptions::default()).await == Some(Position::Set);
-            if !is_set {
-                return Ok(());
-            }
-            self.coordinator.claim_switch(pattern, &self.upstream.name).await?;
-        }
-        pending.is_set.store(true, Ordering::Relaxed);
-        pending.is_stored.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -301,9 +300,13 @@ impl Switches {
             let is_cleared = self.upstream.shows_clearing(pattern).await == Some(true);
             if is_cleared && self.coordinator.clear_switch(pattern).await.is_ok() {
                 pending.is_set.store(false, Ordering::Relaxed);
-                pending.is_stored.store(false, Ordering::Relaxed);
             } else {
-                tracing::info!(pattern = shown(pattern), "a pending pattern is already switched");
+                // A replaced upstream looks like another application's, and its locks are on the primaries.
+                tracing::warn!(
+                    pattern = shown(pattern),
+                    "a pending pattern is already switched: if another application did that, a lock can have two \
+                     holders, so remove the pattern here until that one has run `adopt clear`"
+                );
             }
         }
     }
@@ -311,6 +314,11 @@ impl Switches {
     /// Reads the switch, tries whether the primaries can grant, and waits for the requests that have a pass.
     pub(super) async fn check(&self, pattern: &[u8]) -> Findings {
         let Some(pending) = self.patterns.get(pattern) else { return Findings::default() };
+        let has_objection = pending.refusals().causes(self.largest_ttl_ms()).any(|it| it != Cause::Cluster.name());
+        if !has_objection && pending.unseen().is_empty() {
+            pending.passes.pause();
+        }
+
         let trial = timeout(SWITCH_CHECK_TIME, async {
             self.read(pattern, pending).await?;
             self.coordinator.check_can_grant().await
@@ -343,7 +351,7 @@ impl Switches {
         }
 
         let stored = match (is_set, self.coordinator.has_primaries()) {
-            (true, true) => self.coordinator.set_switch(&pattern, &self.upstream.name).await,
+            (true, true) => self.coordinator.set_switch(&pattern).await,
             (false, true) => self.coordinator.clear_switch(&pattern).await,
             (true, false) => Err(CommandError::NoPrimaries.to_string()),
             (false, false) => Ok(()),

@@ -10,7 +10,6 @@
 //! Until the switch, a pending lock's commands are not held back, but queued on the upstream inside the guard.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
@@ -221,10 +220,7 @@ impl UpstreamRelay {
         self.note_pending(words, adopt, service);
         self.check_names(std::slice::from_ref(&code), service, service.clock.now());
 
-        // The lookup of the transaction's first pass has shown this.
-        let has_slots = service.switches.upstream.has_slots.load(Ordering::Relaxed);
-        let request =
-            service.switches.request_for(&code, if has_slots { SwitchKeys::Undeclared } else { SwitchKeys::Declared });
+        let request = service.switches.request_for(&code, SwitchKeys::Declared);
         encode_request(&request.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut self.internal_requests);
         self.mode.sent(Effect::None);
 
@@ -235,6 +231,10 @@ impl UpstreamRelay {
     /// Intercepts the request that starts with `head` if it belongs to a transaction on adopted locks and the proxy
     /// must handle it. Returns the next processing step, or `None` if the request is routed as usual.
     pub(super) fn take_transactional(&mut self, session: &SessionView<'_>, head: &Head) -> Option<RelayStep> {
+        if let Some(step) = self.check_exec(session, head) {
+            return Some(step);
+        }
+
         let stage = self.transaction.as_ref()?.stage;
         let is_intercepted = match (stage, head.word(0)) {
             (_, b"quit" | b"reset") => false,
@@ -584,9 +584,6 @@ impl UpstreamRelay {
         if service.adopt.as_ref().is_some_and(|adopt| !adopt.pending_patterns().is_empty()) {
             self.note_for_switch(head, request, service);
         }
-        if self.follow_flush(head, request, service) {
-            return;
-        }
 
         if let Some(lock) = service.scripts.inspect_relayed(request, head, longest, service.adopt.as_deref()) {
             service.report_relayed_lock(&lock, session.connection.client());
@@ -605,22 +602,6 @@ impl UpstreamRelay {
             service.survey.note_other(head, request);
         }
     }
-
-    /// After a `SCRIPT FLUSH`, lets the first call of each unseen script get `NOSCRIPT`, even if a client that does not use this
-    /// proxy has loaded it again. Returns whether `request` is such a call.
-    fn follow_flush(&self, head: &Head, request: &mut [u8], service: &Service) -> bool {
-        match head.word(0) {
-            b"script" if head.word(1) == b"flush" => {
-                service.survey.note_flush();
-                false
-            }
-            // In a transaction, a library cannot recover.
-            b"evalsha" if service.survey.has_flushed() && self.mode.can_send_barrier() == Some(true) => {
-                hide_digests(request, 2, |digest| service.survey.take_flushed(digest) && !service.scripts.knows(digest))
-            }
-            _ => false,
-        }
-    }
 }
 
 /// Prepares the `SCRIPT` command at the start of `bytes` for forwarding. Returns `false` if it is incomplete: all of it
@@ -637,8 +618,8 @@ fn prepare_script_command(bytes: &mut [u8], head: &Head, scripts: &ScriptTexts) 
     true
 }
 
-/// Overwrites digests among a request's first `count` words with one that no server knows. Returns whether there were any.
-fn hide_digests(bytes: &mut [u8], count: usize, is_hidden: impl Fn(ScriptDigest) -> bool) -> bool {
+/// Overwrites digests among a request's first `count` words with one that no server knows.
+fn hide_digests(bytes: &mut [u8], count: usize, is_hidden: impl Fn(ScriptDigest) -> bool) {
     let mut words = Words::of(bytes);
     let mut hidden = Vec::new();
     for _ in 0..count {
@@ -652,7 +633,6 @@ fn hide_digests(bytes: &mut [u8], count: usize, is_hidden: impl Fn(ScriptDigest)
     for digest in &hidden {
         bytes.get_mut(digest.clone()).unwrap_or_default().fill(b'0');
     }
-    !hidden.is_empty()
 }
 
 /// Splits an encoded RESP array into its encoded elements. Returns `None` if `reply` is not an array, is malformed, or

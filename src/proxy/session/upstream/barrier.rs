@@ -352,6 +352,9 @@ impl UpstreamRelay {
             InternalRequest::Discard => {
                 self.mode.discarded();
                 self.client_state.unwatched();
+                if self.take_broken_watch() {
+                    return Some(RelayEvent::Reply(Reply::NullArray));
+                }
                 let text = "EXECABORT Transaction discarded because of previous errors.";
                 Some(RelayEvent::Reply(Reply::Error(text.into())))
             }

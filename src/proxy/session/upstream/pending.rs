@@ -1,10 +1,12 @@
 //! Keeps requests on pending keys unchanged until the switch.
 //!
-//! Code on one lock runs inside the guard, also in a transaction. Any other request is relayed as it is, with a
-//! [`Pass`], and is counted if adoption would refuse it. Once the switch is known, all requests are read as adopted.
+//! Code on one lock runs inside the guard, also in a transaction unless the guard needs undeclared keys.
+//! Any other request is relayed as it is, with a [`Pass`], and is counted if adoption would refuse it.
+//! Once the switch is known, all requests are read as adopted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::task::JoinHandle;
@@ -12,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::adopting::WATCHED_ALONE;
 use super::{ReadFor, RelayStep, SessionView, UpstreamRelay};
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Cause, Passage, ScriptDigest, Touch, shown, touches};
+use crate::command::adopt::{Adopt, Cause, LockCode, Passage, ScriptDigest, Touch, shown, touches};
 use crate::protocol::{Head, NextWord, Words};
 use crate::relay::ConnectOptions;
 use crate::session::Service;
@@ -42,6 +44,18 @@ pub(super) struct PendingKeys {
     cleared: Option<Request>,
     /// The key that the client watches on the upstream.
     watched: Option<Bytes>,
+    queued: Queued,
+}
+
+/// What a switch means for the open transaction.
+#[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Queued {
+    #[default]
+    Unaffected,
+    /// It has a request without the guard, which must not run after a switch.
+    Unguarded,
+    /// It cannot follow its lock to the primaries, and is to be discarded.
+    Overtaken,
 }
 
 /// The passes for the client's next request.
@@ -205,7 +219,7 @@ impl UpstreamRelay {
     fn direct_pending(&mut self, adopt: &Adopt, request: Request, head: &Head, session: &SessionView<'_>) -> Way {
         let is_queued = self.mode.state() == ConnectionState::Transaction;
         let is_watching = self.watched_pending().is_some();
-        let is_guarded = match &request.passage {
+        let fits_guard = match &request.passage {
             Passage::Guarded(_) if !is_queued => return Way::Adopted,
             Passage::Guarded(_) => true,
             // The key is watched already.
@@ -217,6 +231,14 @@ impl UpstreamRelay {
             Passage::Unseen(_) | Passage::Refused(_) => false,
         };
 
+        // Dragonfly refuses a queued guard with undeclared keys. The lookup of the first pass shows whether there are slots.
+        let has_slots = session.service.switches.upstream.has_slots.load(Ordering::Relaxed);
+        let codes = request.passage.codes();
+        let is_unguardable =
+            is_queued && !codes.is_empty() && (has_slots || codes.iter().any(LockCode::has_global_guard));
+        let is_guarded = fits_guard && !is_unguardable;
+        let fallback = if codes.is_empty() || is_unguardable { Fallback::Error } else { Fallback::Guard };
+
         // A transaction's commands on one lock must all go the same way, to keep their order.
         let is_held_back =
             self.transaction_locks().iter().any(|code| request.keys.iter().any(|key| key == code.resource.as_bytes()));
@@ -226,7 +248,7 @@ impl UpstreamRelay {
         } else if is_guarded && has_begun_guarded {
             Some(true)
         } else {
-            self.take_passes(adopt, &request, session)
+            self.take_passes(adopt, &request, fallback, session)
         };
 
         match (may_relay, &request.passage) {
@@ -236,6 +258,10 @@ impl UpstreamRelay {
             }
             (None, _) => self.wait(),
             (Some(true), _) => Way::Step(self.read_when_settled(session, ReadFor::Guarded)),
+            (Some(false), _) if is_unguardable && has_begun_guarded => {
+                self.pending.get_or_insert_default().queued = Queued::Overtaken;
+                Way::Adopted
+            }
             (Some(false), _) if !(is_queued && is_watching) => Way::Adopted,
             _ if !self.can_accept_local(session) => self.wait(),
             // The upstream's WATCH does not see a lock on the primaries.
@@ -245,7 +271,13 @@ impl UpstreamRelay {
     }
 
     /// Returns whether the request has its passes, or `None` while it must wait for them.
-    fn take_passes(&mut self, adopt: &Adopt, request: &Request, session: &SessionView<'_>) -> Option<bool> {
+    fn take_passes(
+        &mut self,
+        adopt: &Adopt,
+        request: &Request,
+        fallback: Fallback,
+        session: &SessionView<'_>,
+    ) -> Option<bool> {
         let switches = &session.service.switches;
         let patterns: BTreeSet<Bytes> = if request.has_unseen_keys {
             adopt.patterns().iter().chain(adopt.pending_patterns()).cloned().collect()
@@ -277,13 +309,61 @@ impl UpstreamRelay {
         }
 
         if is_settled {
-            let fallback = if request.passage.codes().is_empty() { Fallback::Error } else { Fallback::Guard };
-            let credentials = self.client_state.identity().credentials.clone();
-            let client = ConnectOptions { credentials, database: self.selected, ..ConnectOptions::default() };
+            let client = self.probe_options();
+            let pending = self.pending.get_or_insert_default();
             pending.fresh.extend(missing.iter().cloned());
             pending.lookup = Lookup::Running(tokio::spawn(Arc::clone(switches).passes(missing, client, fallback)));
         }
         None
+    }
+
+    fn probe_options(&self) -> ConnectOptions {
+        let credentials = self.client_state.identity().credentials.clone();
+        ConnectOptions { credentials, database: self.selected, ..ConnectOptions::default() }
+    }
+
+    /// Reads the switches again before an `EXEC` that would run requests without the guard, since not every way to set one
+    /// waits for the passes. Returns `None` if the request may go on.
+    pub(super) fn check_exec(&mut self, session: &SessionView<'_>, head: &Head) -> Option<RelayStep> {
+        if self.pending.as_ref()?.queued == Queued::Unaffected || (head.word(0), head.words) != (b"exec", 1) {
+            return None;
+        }
+        if !self.can_accept_local(session) || session.in_flight > 0 {
+            self.arm_reply_deadline();
+            return Some(RelayStep::Wait);
+        }
+
+        let client = self.probe_options();
+        let would_run = self.mode.state() == ConnectionState::Transaction && !self.mode.is_poisoned();
+        let pending = self.pending.as_mut()?;
+        match std::mem::take(&mut pending.lookup) {
+            _ if !would_run => pending.queued = Queued::Unaffected,
+            _ if pending.queued == Queued::Overtaken => {}
+            Lookup::Idle => {
+                let switches = Arc::clone(&session.service.switches);
+                let patterns: Vec<Bytes> = pending.passes.iter().map(|pass| pass.pattern.clone()).collect();
+                let lookup = async move { switches.are_unset(&patterns, &client).await.then(Vec::new) };
+                pending.lookup = Lookup::Running(tokio::spawn(lookup));
+            }
+            running @ Lookup::Running(_) => pending.lookup = running,
+            Lookup::Done(Some(_)) => pending.queued = Queued::Unaffected,
+            Lookup::Done(None) => pending.queued = Queued::Overtaken,
+        }
+
+        match pending.queued {
+            Queued::Unaffected => None,
+            Queued::Unguarded => Some(RelayStep::Wait),
+            Queued::Overtaken => {
+                self.transaction = None;
+                Some(self.begin_reading(ReadFor::DiscardingTransaction))
+            }
+        }
+    }
+
+    /// Ends a discarded transaction. Returns whether the cause is that its watched lock may have moved.
+    pub(super) fn take_broken_watch(&mut self) -> bool {
+        let Some(pending) = &mut self.pending else { return false };
+        std::mem::take(&mut pending.queued) == Queued::Overtaken && pending.watched.is_some()
     }
 
     fn wait(&mut self) -> Way {
@@ -295,9 +375,18 @@ impl UpstreamRelay {
     pub(super) fn note_for_switch(&mut self, head: &Head, input: &[u8], service: &Service) {
         note_client_kind(head, input, service);
         let Some(pending) = &mut self.pending else { return };
+        if matches!((head.word(0), head.words), (b"discard" | b"reset", 1)) {
+            pending.queued = Queued::Unaffected;
+        }
+
         let Some(Request { keys, has_unseen_keys, passage }) = pending.cleared.take() else { return };
-        if head.word(0) == b"watch" && self.mode.state() != ConnectionState::Transaction {
+        if self.mode.state() == ConnectionState::Transaction {
+            pending.queued = pending.queued.max(Queued::Unguarded);
+        } else if head.word(0) == b"watch" {
             pending.watched = keys.first().cloned();
+        }
+        if let Passage::Guarded(_) = passage {
+            self.check_names(passage.codes(), service, service.clock.now());
         }
 
         let judged = match passage {

@@ -172,6 +172,7 @@ impl UpstreamRelay {
         self.client_state.answered(kind);
         if kind != b'>' {
             self.upstream_auth.answered(kind);
+            self.selected = self.selected_before.take().filter(|_| kind == b'-').or(self.selected);
         }
         if kind == b'-' {
             self.note_error_reply(session.service);

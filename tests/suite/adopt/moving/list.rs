@@ -43,7 +43,7 @@ async fn only_keys_that_were_used_as_locks_are_suggested() {
 }
 
 #[tokio::test]
-async fn a_running_script_is_suggested_and_seen_after_a_flush() {
+async fn a_running_script_is_suggested_and_judged_once_it_is_seen() {
     let fleet = Fleet::start(Kind::any_with(Feature::ReferenceReplies), 4).await;
     let proxy = start(relaying(&fleet)).await;
     let unseen = digest(&fleet[3], RELEASE).await;
@@ -56,7 +56,6 @@ async fn a_running_script_is_suggested_and_seen_after_a_flush() {
     // A client that does not use the proxy is the first to resend it.
     run(&proxy, "SCRIPT FLUSH").await;
     digest(&fleet[3], RELEASE).await;
-    assert!(proxy.command(&["EVALSHA", &unseen, "1", "order:1", "me"]).await.is_error_with("NOSCRIPT"));
     run(&proxy, &format!("EVALSHA {unseen} 1 order:1 me; EVAL RELEASE 1 order:1 me")).await;
     assert_eq!(suggested(&proxy).await, ["lock:*", "order:*"]);
     assert!(!adopt(&proxy, "list", 0).await.contains("unseen"));

@@ -1,6 +1,6 @@
 //! Lock code that works on an upstream works there while it is pending.
 
-use support::{Cluster, Feature, Fleet, Kind, Value};
+use support::{Cluster, Feature, Fleet, Kind, ServerOptions, Value};
 
 use super::{RELEASE, adopt, pending, relaying, release, run, take};
 use crate::common::{ended, patient, start};
@@ -126,4 +126,17 @@ async fn a_script_that_ran_on_a_pending_lock_is_known_by_its_digest() {
     let proxy = start(pending(&fleet)).await;
     let digest = super::digest(&fleet[0], RELEASE).await;
     run(&proxy, &format!("EVAL RELEASE 1 lock:a me; EVALSHA {digest} 1 data me")).await;
+}
+
+#[tokio::test]
+async fn a_script_reaches_undeclared_keys_if_the_upstream_allows_that() {
+    let flags = (Kind::any() == Kind::Dragonfly).then(|| "--default_lua_flags=allow-undeclared-keys".to_owned());
+    let options = ServerOptions { arguments: Vec::from_iter(flags), ..ServerOptions::default() };
+    let fleet = Fleet::start_with(Kind::any(), 4, options).await;
+    let proxy = start(pending(&fleet)).await;
+    run(&proxy, "RPUSH names other").await;
+    for names in ["ARGV", "redis.call('lrange', KEYS[2], 0, -1)"] {
+        let script = format!("for _, key in ipairs({names}) do return redis.call('exists', key) end");
+        assert_eq!(proxy.command(&["EVAL", &script, "2", "lock:a", "names", "other"]).await, Value::Integer(0));
+    }
 }

@@ -1,5 +1,7 @@
 //! `adopt switch` checks every proxy first, and its switch outlasts the upstream's data.
 
+use std::time::Instant;
+
 use futures_util::future::join_all;
 use support::{Feature, Fleet, Kind, Proxy, Value, eventually};
 
@@ -96,7 +98,14 @@ async fn there_is_no_success_while_a_proxy_does_not_answer() {
     let (first, second) = (start(pending(&fleet)).await, start(pending(&fleet)).await);
     run(&first, "RLOCKS ADOPTION *lock:*").await;
     second.pause();
+    let began = Instant::now();
     assert!(adopt(&first, SWITCH, 1).await.contains("--accept unchecked"));
+    let waited = began.elapsed();
+
+    // Clients wait during the next roll call.
+    let began = Instant::now();
+    run(&first, "RLOCKS ADOPTION *lock:*").await;
+    assert!(began.elapsed() < waited * 3 / 4, "the silent proxy was awaited again");
 
     run(&first, "RLOCKS ADOPTION *lock:* SWITCH").await;
     assert!(adopt(&first, SWITCH, 1).await.contains("Repeat this command before you go on"));
@@ -179,15 +188,30 @@ async fn a_held_lock_without_an_expiry_prevents_the_switch() {
 async fn a_switch_moves_no_locks_of_another_upstream() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     let own = start(pending(&fleet)).await;
-    let mut other = start(pending(&fleet).set("upstream", fleet[4].address())).await;
-    assert!(adopt(&own, SWITCH, 1).await.contains("another upstream"));
+    let other = start(pending(&fleet).set("upstream", fleet[4].address())).await;
+    run(&other, "SET redlock-proxy:switch:*lock:* 1; GET lock:a").await;
+    assert!(adopt(&own, SWITCH, 1).await.contains("--accept upstream"));
+
+    // Only the addresses tell them apart.
+    assert_eq!(fleet[4].command(&["ACL", "SETUSER", "default", "-info"]).await, Value::ok());
+    assert!(adopt(&own, SWITCH, 1).await.contains("--accept upstream"));
     other.terminate();
     ended(&other).await;
-    adopt(&own, SWITCH, 0).await;
 
-    other.restart().await;
-    run(&other, "RLOCKS ADOPTION *lock:*; SET lock:a me NX EX 50").await;
-    assert!(fleet[4].exists("lock:a").await);
+    let _finished = start(relaying(&fleet).set("upstream", fleet[4].address()).set("adopt", "*lock:*")).await;
+    assert_eq!(fleet[3].command(&["ACL", "SETUSER", "default", "-info"]).await, Value::ok());
+    let _second = start(pending(&fleet)).await;
+    adopt(&own, SWITCH, 0).await;
+}
+
+#[tokio::test]
+async fn a_switch_holds_for_the_replacement_of_its_upstream() {
+    let fleet = Fleet::start(Kind::any(), 5).await;
+    let first = start(pending(&fleet)).await;
+    run(&first, "RLOCKS ADOPTION *lock:* SWITCH; SET lock:a me NX EX 50").await;
+    let replaced = start(pending(&fleet).set("upstream", fleet[4].address())).await;
+    assert!(take(&replaced, "lock:a", "you").await.is_null());
+    replaced.wait_for_log("already switched").await;
 }
 
 #[tokio::test]

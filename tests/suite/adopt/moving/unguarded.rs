@@ -1,5 +1,8 @@
 //! What is relayed until the switch takes no lock on the upstream after it.
 
+use std::time::Instant;
+
+use redlock_proxy::limits::SWITCH_DRAIN_TIME;
 use support::{Fleet, Kind, Value, eventually};
 
 use super::{RELEASE, adopt, digest, pending, relaying, run, take};
@@ -109,4 +112,58 @@ async fn the_right_to_lock_is_needed_only_after_the_switch() {
 
     run(&proxy, "RLOCKS ADOPTION *lock:* SWITCH").await;
     assert!(take(&proxy, "lock:a", "me").await.is_error_with("NOPERM"));
+}
+
+#[tokio::test]
+async fn a_switch_that_waits_for_nothing_discards_unguarded_transactions() {
+    const COMPUTED: &str = "return redis.call('set', KEYS[1] .. '', 'me', 'px', 50000)";
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let (first, second) = (start(pending(&fleet)).await, start(pending(&fleet)).await);
+    let (mut plain, mut watcher) = (second.connect().await, second.connect().await);
+    watcher.call(&["WATCH", "lock:a"]).await;
+    plain.call(&["MULTI"]).await;
+    plain.call(&["MSETNX", "lock:a", "me", "lock:b", "me"]).await;
+    run(&first, "RLOCKS ADOPTION *lock:* SWITCH; SET lock:a you NX EX 50").await;
+
+    assert!(plain.call(&["EXEC"]).await.is_error_with("EXECABORT"));
+    watcher.call(&["MULTI"]).await;
+    watcher.call(&["EVAL", COMPUTED, "1", "lock:a"]).await;
+    assert!(watcher.call(&["EXEC"]).await.is_null());
+    for client in [&mut plain, &mut watcher] {
+        client.call(&["MULTI"]).await;
+        client.call(&["GET", "lock:a"]).await;
+        assert_eq!(client.call(&["EXEC"]).await, Value::Array(vec![Value::bulk("you")]));
+    }
+}
+
+/// 0.8's `adopt switch` sets no closing key.
+#[tokio::test]
+async fn an_unguarded_request_pauses_after_a_passed_check() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let began = Instant::now();
+    run(&proxy, "RLOCKS ADOPTION *lock:*; INCR lock:a").await;
+    assert!(began.elapsed() >= SWITCH_DRAIN_TIME);
+}
+
+#[tokio::test]
+async fn a_refused_select_changes_nothing() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let mut client = proxy.connect().await;
+    for command in [
+        "SET lock:a me NX PX 1",
+        "SELECT 99",
+        "SET lock:a me NX PX 1",
+        "MULTI",
+        "SELECT 99",
+        "DISCARD",
+        "WATCH lock:a",
+        "MULTI",
+    ] {
+        client.call(&command.split(' ').collect::<Vec<_>>()).await;
+    }
+    client.call(&["DEL", "lock:b"]).await;
+    assert!(!client.call(&["EXEC"]).await.is_error());
+    assert_eq!(proxy.counter("adopted_in_two_databases").await, 0);
 }
