@@ -259,13 +259,12 @@ impl Peers {
                 self.scripts.load(content);
             }
             b"check" => self.answer_check(id, message.slice_ref(content)),
-            b"upstream" => {
-                let (peer, _) = state.peers.get_mut(&sender)?;
-                peer.upstream = UpstreamIdentity::parse(content);
-                peer.is_silent = false;
-            }
-            b"findings" if id == state.findings.0 && state.findings.1.len() < PEERS => {
-                state.findings.1.insert(sender, Findings::parse(content)?);
+            b"upstream" => state.peers.get_mut(&sender)?.0.upstream = UpstreamIdentity::parse(content),
+            b"findings" => {
+                state.peers.entry(sender).and_modify(|(peer, _)| peer.is_silent = false);
+                if id == state.findings.0 && state.findings.1.len() < PEERS {
+                    state.findings.1.insert(sender, Findings::parse(content)?);
+                }
             }
             b"wanted" => {
                 let text = self.scripts.text(ScriptDigest::parse(content)?).and_then(Result::ok);

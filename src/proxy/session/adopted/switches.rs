@@ -305,7 +305,7 @@ impl Switches {
                 tracing::warn!(
                     pattern = shown(pattern),
                     "a pending pattern is already switched: if another application did that, a lock can have two \
-                     holders, so remove the pattern here until that one has run `adopt clear`"
+                     holders until all clients use the proxies"
                 );
             }
         }

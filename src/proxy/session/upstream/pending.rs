@@ -45,6 +45,8 @@ pub(super) struct PendingKeys {
     /// The key that the client watches on the upstream.
     watched: Option<Bytes>,
     queued: Queued,
+    /// The lock code that the open transaction has queued without the guard.
+    unjudged: Vec<LockCode>,
 }
 
 /// What a switch means for the open transaction.
@@ -336,6 +338,8 @@ impl UpstreamRelay {
         let client = self.probe_options();
         let would_run = self.mode.state() == ConnectionState::Transaction && !self.mode.is_poisoned();
         let pending = self.pending.as_mut()?;
+        judge_transaction(std::mem::take(&mut pending.unjudged), session.service);
+
         match std::mem::take(&mut pending.lookup) {
             _ if !would_run => pending.queued = Queued::Unaffected,
             _ if pending.queued == Queued::Overtaken => {}
@@ -377,6 +381,7 @@ impl UpstreamRelay {
         let Some(pending) = &mut self.pending else { return };
         if matches!((head.word(0), head.words), (b"discard" | b"reset", 1)) {
             pending.queued = Queued::Unaffected;
+            pending.unjudged.clear();
         }
 
         let Some(Request { keys, has_unseen_keys, passage }) = pending.cleared.take() else { return };
@@ -385,14 +390,12 @@ impl UpstreamRelay {
         } else if head.word(0) == b"watch" {
             pending.watched = keys.first().cloned();
         }
-        if let Passage::Guarded(_) = passage {
-            self.check_names(passage.codes(), service, service.clock.now());
-        }
 
         let judged = match passage {
             // `adopt switch` sends this, as a user who need not be allowed to lock.
             Passage::Refused(CommandError::NoPermission { .. }) if head.word(0) == b"pttl" => Ok(()),
             Passage::Refused(error) => Err(error),
+            Passage::Guarded(code) => self.keep_unjudged(code, service),
             passage => passage
                 .codes()
                 .iter()
@@ -405,6 +408,16 @@ impl UpstreamRelay {
         }
         let keys: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
         service.report_future_refusal(&keys, &shown(head.word(0)), &error);
+    }
+
+    fn keep_unjudged(&mut self, code: LockCode, service: &Service) -> Result<(), CommandError> {
+        self.check_names(std::slice::from_ref(&code), service, service.clock.now());
+
+        let mut unjudged = std::mem::take(&mut self.pending.get_or_insert_default().unjudged);
+        unjudged.push(code);
+        self.check_transaction_capacity(&unjudged)?;
+        self.pending.get_or_insert_default().unjudged = unjudged;
+        Ok(())
     }
 
     /// Notes an error reply. A script that the upstream has never run for this proxy gets `NOSCRIPT` after the switch too.
@@ -448,6 +461,23 @@ impl UpstreamRelay {
 
     pub(super) fn watched_pending(&self) -> Option<&Bytes> {
         self.pending.as_ref()?.watched.as_ref()
+    }
+}
+
+/// Reports what adoption would refuse. It evaluates a lock's commands together, so an expiry may follow the write.
+fn judge_transaction(commands: Vec<LockCode>, service: &Service) {
+    let mut locks: Vec<LockCode> = Vec::new();
+    for command in commands {
+        match locks.iter_mut().find(|lock| lock.resource == command.resource) {
+            Some(lock) => lock.append(command),
+            None => locks.push(command),
+        }
+    }
+
+    for code in locks {
+        if let Err(error) = service.switches.foresee(&code) {
+            service.report_future_refusal(&code.keys().collect::<Vec<_>>(), code.name, &error);
+        }
     }
 }
 
