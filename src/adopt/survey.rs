@@ -94,7 +94,7 @@ pub struct Surveyed {
 pub enum Verdict {
     #[default]
     Accepted,
-    /// A script's text has not passed the proxy.
+    /// A script's text has not passed the proxy, which would answer `NOSCRIPT`.
     Unseen,
     Refused(String),
 }
@@ -135,30 +135,6 @@ impl Survey {
             && let Some(used) = Use::of(head)
         {
             self.note_use(used, request);
-            if used == Use::Delete && head.words > 2 {
-                self.note_deletion(request);
-            }
-        }
-    }
-
-    /// Notes a deletion of several keys, if only some of them may be locks.
-    fn note_deletion(&self, request: &[u8]) {
-        let mut words = Words::of(request);
-        let words =
-            std::iter::from_fn(|| if let NextWord::Word(word) = words.next(SHOWN_BYTES) { Some(word) } else { None });
-        let keys: Vec<_> = words.skip(1).take(WORDS).collect();
-        if !keys.iter().any(|key| self.awaited.remove(key, Use::MixedDelete)) {
-            return;
-        }
-
-        let mut patterns = self.lock();
-        if keys.iter().all(|key| patterns.contains_key(&suggest(key)) || is_named_as_lock(key)) {
-            return;
-        }
-        for key in keys {
-            if let Some(found) = patterns.get_mut(&suggest(&key)) {
-                found.uses.insert(Use::MixedDelete);
-            }
         }
     }
 
@@ -259,13 +235,9 @@ impl Surveyed {
     /// Returns why the keys may be no locks, unless they were used as locks.
     pub fn doubt(&self) -> Option<&'static str> {
         let has = |used| self.uses.contains(&used);
-        let is_lock = has(Use::Guarded) || self.library.is_some() || is_named_as_lock(&self.example);
-        if self.verdict == Verdict::Unseen {
-            // A pending lock needs no script's text, and the switch checks what is still missing then.
-            (!is_lock).then_some("it gets an unseen script, and may be no lock")
-        } else if self.longest_ttl_ms.is_none() {
+        if self.longest_ttl_ms.is_none() {
             Some("no ttl was seen, and it may be no lock")
-        } else if is_lock {
+        } else if has(Use::Guarded) || self.library.is_some() || is_named_as_lock(&self.example) {
             None
         } else if has(Use::Overwrite) {
             Some("its keys are overwritten, as data is")
@@ -295,8 +267,6 @@ impl Surveyed {
 
         if self.uses.contains(&Use::Data) {
             self.verdict = Verdict::Refused("its keys are used as data, with commands such as INCR or MGET".into());
-        } else if self.uses.contains(&Use::MixedDelete) {
-            self.verdict = Verdict::Refused("its keys are deleted in one command with other keys".into());
         } else if self.unseen.iter().any(|digest| !texts.knows(*digest)) {
             self.verdict = Verdict::Unseen;
         }
@@ -351,7 +321,6 @@ impl RelayedCall<'_> {
             if code.instructions.contains(&Instruction::UnknownScript) {
                 return Ok(Judged { unseen: words.get(1).and_then(|it| ScriptDigest::parse(it)), ..Judged::default() });
             }
-            adopt.check_guardable(&code, self.database)?;
             judge_code(&code)
         };
         judge().unwrap_or_else(|error| Judged { verdict: Verdict::Refused(reason(error)), ..Judged::default() })
@@ -429,8 +398,7 @@ fn suggest(key: &[u8]) -> Vec<u8> {
                 let is_hex = word.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-');
                 let separator = word.iter().rposition(|byte| b"-_./#{".contains(byte)).filter(|_| !is_hex);
                 let kept = separator.map_or(if part.len() == key.len() && !is_hex { digit } else { 0 }, |at| at + 1);
-                let suffix = lock_word.filter(|at| *at > digit).map(|at| start_of_suffix(part.split_at(at).0));
-                let resumed = suffix.unwrap_or(part.len() - usize::from(!is_last));
+                let resumed = lock_word.filter(|at| *at > digit).unwrap_or(part.len() - usize::from(!is_last));
                 let kept = if lock_word.is_some_and(|at| (kept..digit).contains(&at)) { digit } else { kept };
                 escape(part.split_at(kept).0, &mut pattern);
                 pattern.push(b'*');
@@ -444,13 +412,6 @@ fn suggest(key: &[u8]) -> Vec<u8> {
         }
     }
     pattern
-}
-
-/// Takes a name up to its word `lock`. Returns where the separator before that word is, which keeps `*_lock` from matching
-/// `block`.
-fn start_of_suffix(start: &[u8]) -> usize {
-    let last = start.iter().enumerate().rfind(|(_, byte)| !byte.is_ascii_alphabetic());
-    last.filter(|(_, byte)| byte.is_ascii_punctuation()).map_or(start.len(), |(at, _)| at)
 }
 
 fn escape(literal: &[u8], pattern: &mut Vec<u8>) {

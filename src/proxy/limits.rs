@@ -42,14 +42,6 @@ pub const PLAN_LISTING_TIME: Duration = Duration::from_secs(2);
 pub const PEER_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a proxy waits for its primaries, when it is asked whether a pending pattern can be switched.
 pub const SWITCH_CHECK_TIME: Duration = Duration::from_secs(5);
-/// How long that check waits for the requests that were relayed without the guard.
-pub const SWITCH_DRAIN_TIME: Duration = Duration::from_secs(2);
-/// How long an `adopt switch` that has died can hold such requests back. It covers a roll call.
-pub const SWITCH_CLOSING_TIME: Duration = Duration::from_secs(10);
-/// The interval at which both waits poll.
-pub const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Maximum number of a pending pattern's unseen scripts that are judged once their text is known.
-pub const UNSEEN_SCRIPTS: usize = 64;
 /// Maximum number of scripts for which other proxies are being asked.
 pub const SCRIPT_LOOKUPS: usize = 8;
 /// Maximum number of configured keys and patterns of adopted locks.

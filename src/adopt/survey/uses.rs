@@ -15,12 +15,10 @@ pub(super) enum Use {
     Overwrite,
     /// A command that no lock library sends, and that adoption refuses.
     Data,
-    /// A deletion together with keys that are no locks, which adoption refuses.
-    MixedDelete,
 }
 
 impl Use {
-    const ALL: [Self; 6] = [Self::Guarded, Self::Delete, Self::Read, Self::Overwrite, Self::Data, Self::MixedDelete];
+    const ALL: [Self; 5] = [Self::Guarded, Self::Delete, Self::Read, Self::Overwrite, Self::Data];
 
     pub(super) fn of(head: &Head) -> Option<Self> {
         Some(match (head.word(0), head.words) {

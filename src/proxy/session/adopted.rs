@@ -1,10 +1,8 @@
 //! Runs lock code on adopted keys through the coordinator, and builds the reply that a single server would send.
 
 mod names;
-mod passes;
 mod peers;
-pub(super) mod pending;
-mod probe;
+mod pending;
 pub(super) mod report;
 mod setnx;
 mod switches;
@@ -23,9 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 pub(super) use self::names::NameChecks;
-pub(super) use self::passes::{Fallback, Pass};
 pub(super) use self::peers::Peers;
-pub(super) use self::probe::UpstreamProbe;
 pub(super) use self::setnx::SetnxLocks;
 pub(super) use self::switches::Switches;
 use super::Service;

@@ -42,8 +42,6 @@ pub(super) enum ReadFor {
     /// The request is a command or script on an adopted lock that may run now, or is part of a transaction with such a
     /// lock.
     Adopted,
-    /// The request is a pending lock's code in a transaction, and is queued on the upstream inside the guard.
-    Guarded,
     /// The request is a lock command that cannot run in this connection state: in a transaction or subscription, or
     /// while replies are switched off.
     Misplaced(ConnectionState),
@@ -204,7 +202,6 @@ impl UpstreamRelay {
         match purpose {
             ReadFor::Running => self.take_command(session, request),
             ReadFor::Adopted => self.take_lock_code(session, &request.arguments, client.arrival()),
-            ReadFor::Guarded => self.queue_guarded(session, &request.arguments).err().map(RelayEvent::refuse),
             ReadFor::Misplaced(state) => self.refuse_misplaced(session, state, request),
             ReadFor::DiscardingTransaction => {
                 self.gate = RequestGate::AwaitingReply(InternalRequest::Discard);
@@ -348,13 +345,10 @@ impl UpstreamRelay {
             }
             InternalRequest::Barrier { pending, .. } => Some(self.refuse_with(session, answer, &pending)),
             InternalRequest::Merge(merge) => Some(RelayEvent::ReplyEncoded(merge.merge(&answer, self.mode.version()))),
-            InternalRequest::Exec => Some(self.executed(answer, session.service)),
+            InternalRequest::Exec => Some(self.executed(answer)),
             InternalRequest::Discard => {
                 self.mode.discarded();
                 self.client_state.unwatched();
-                if self.take_broken_watch() {
-                    return Some(RelayEvent::Reply(Reply::NullArray));
-                }
                 let text = "EXECABORT Transaction discarded because of previous errors.";
                 Some(RelayEvent::Reply(Reply::Error(text.into())))
             }

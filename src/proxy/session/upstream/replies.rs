@@ -5,7 +5,6 @@ use std::io;
 
 use bytes::{Buf, BytesMut};
 
-use super::adopting::unqueued_reply;
 use super::barrier::BackgroundRequest;
 use super::{InternalRequest, RelayEvent, RequestGate, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::limits::{MERGED_REPLY_BYTES, OUTPUT_CHUNK_BYTES};
@@ -172,13 +171,7 @@ impl UpstreamRelay {
         self.client_state.answered(kind);
         if kind != b'>' {
             self.upstream_auth.answered(kind);
-            self.selected = self.selected_before.take().filter(|_| kind == b'-').or(self.selected);
         }
-        if kind == b'-' {
-            self.note_error_reply(session.service);
-        }
-        let transaction = self.transaction.as_mut().filter(|_| kind != b'>');
-        let unqueued = transaction.and_then(|transaction| transaction.note_reply(self.replies.last_reply()));
         if kind == b'-'
             && is_readonly(self.replies.last_reply())
             && let UpstreamConnection::Open(line) = &self.connection
@@ -200,9 +193,6 @@ impl UpstreamRelay {
             || !self.background_requests.is_empty();
         if kind != b'>' && !has_barrier && self.mode.expects_plain_reply() {
             self.mode.answered_unparsed();
-            if let Some(code) = unqueued.filter(|_| !self.replies.is_streaming()) {
-                return Some(unqueued_reply(&code, self.replies.take_last().freeze(), session.service));
-            }
             self.replies.deliver_last();
             return None;
         }

@@ -202,9 +202,6 @@ impl UpstreamRelay {
         }
         let command = self.lines.command(&self.upstreams, head);
         if let Some(step) = self.prepare(client, session, head, command) {
-            if !matches!(step, RelayStep::Wait | RelayStep::ReadMore) {
-                self.forget_cleared();
-            }
             return step;
         }
         self.track_sent(head, command);
@@ -292,7 +289,6 @@ impl UpstreamRelay {
                 self.upstream_auth.state = AuthState::Unknown;
                 self.upstream_auth.is_resetting = true;
                 self.selected = None;
-                self.selected_before = None;
             }
             // Install the filter before MONITOR is sent: any command that the proxy sends from now on may run after it.
             Effect::Monitor if self.monitor_filter.is_none() => self.monitor_filter = self.lines.monitor_filter(),
