@@ -107,7 +107,9 @@ impl Deployment<'_> {
             Primary::CutOff => impair(routes.iter(), Fault::Stall, span).await,
             Primary::PartlyCutOff => impair(routes.iter().skip(random.below(2)).step_by(2), Fault::Stall, span).await,
             #[cfg(target_os = "linux")]
-            Primary::DropsPackets => packet_loss::at_ports(&Vec::from_iter(routes.iter().map(Relay::port)), span).await,
+            Primary::DropsPackets => {
+                packet_loss::at_ports(&routes.iter().map(Relay::port).collect::<Vec<_>>(), span).await
+            }
             #[cfg(not(target_os = "linux"))]
             Primary::DropsPackets => panic!("{failure:?} needs Linux"),
             Primary::ClockSteps => clock.step(Duration::from_millis(random.pick(&[300, 3_000, 400_000]))),

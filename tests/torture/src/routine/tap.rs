@@ -55,7 +55,7 @@ impl Target {
     async fn serve(self, client: TcpStream, journal: Arc<Journal>) {
         match self.connect().await {
             Some((proxy, server)) => {
-                Connection { proxy, journal, pending: Mutex::default() }.carry(client, server).await
+                Connection { proxy, journal, pending: Mutex::default() }.carry(client, server).await;
             }
             None => drop(client.set_zero_linger()),
         }
