@@ -158,6 +158,7 @@ fn large_worlds_with_rare_interleavings_keep_every_guarantee() {
     for (seed, interleaving) in [
         (20_000_532, "a paused proxy reads a request before the notices that show its lag"),
         (21_000_942, "a granter loses power while the release is on its way to the third member"),
+        (22_001_003, "a resume completes after its connection has closed"),
         (22_001_835, "a line's head times out before any finding, and the next waiter sleeps on"),
         (22_004_943, "a lock is granted just after a proxy has resumed with a stale release"),
     ] {

@@ -45,6 +45,11 @@ impl Coordinator {
         let Extended::Extended(extension) = &mut extended else { return Ok(extended) };
 
         let _turn = self.keeping.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
+        // Nothing would end the renewals for a connection that has closed meanwhile.
+        if session.has_left() {
+            return Ok(extended);
+        }
+
         let previous = self.lease_for(Some(&session), &resource, &token);
         match previous.as_ref().filter(|held| held.belongs_to(Some(&session))) {
             Some(held) if held.lock().lease.is_lost() => return Ok(Extended::Lost),
