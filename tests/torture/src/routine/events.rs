@@ -108,7 +108,7 @@ impl Deployment<'_> {
             Primary::PartlyCutOff => impair(routes.iter().skip(random.below(2)).step_by(2), Fault::Stall, span).await,
             #[cfg(target_os = "linux")]
             Primary::DropsPackets => {
-                packet_loss::at_ports(&routes.iter().map(Relay::port).collect::<Vec<_>>(), span).await
+                packet_loss::at_ports(&routes.iter().map(Relay::port).collect::<Vec<_>>(), span).await;
             }
             #[cfg(not(target_os = "linux"))]
             Primary::DropsPackets => panic!("{failure:?} needs Linux"),

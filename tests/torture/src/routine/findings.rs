@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::journal::{Entries, Lock, Reply, Step};
+use super::journal::{Call, Entries, Lock, Reply, Step};
 use super::periods::length;
 use super::plan::{Event, Round};
 use super::verdicts::{Harm, Violation, judge};
@@ -186,9 +186,11 @@ fn timeline(entries: &Entries) -> String {
     text
 }
 
-/// Lists the last calls until `at`, without the nulls.
+/// Lists the last calls until `at`, without the nulls that had ended before. The others may be a false null's rivals.
 fn calls_before(lock: &Lock, at: Duration) -> String {
-    let calls = lock.calls.iter().filter(|call| !matches!((call.step, &call.reply), (Step::Take(_), Reply::No)));
+    let is_past_null =
+        |call: &Call| matches!(call.step, Step::Take(_)) && call.reply == Reply::No && call.during.end < at;
+    let calls = lock.calls.iter().filter(|call| !is_past_null(call));
     let lines: Vec<_> = calls.filter(|call| call.during.start <= at).map(|call| format!("  {call}\n")).collect();
     lines[lines.len().saturating_sub(CONTEXT)..].concat()
 }
