@@ -12,7 +12,7 @@
 //! * An operation that fails, or whose reply is never seen, takes effect once or never, at any time up to its horizon:
 //!   the moment by which the longest lock that it could have written has expired.
 //! * A take that reads neither the holder's value nor its ttl, and leaves a held key unchanged, may be refused while
-//!   another take is in flight. So may `SETNX` with `EXPIRE`. A failed take is in flight until its horizon.
+//!   another take is in flight. A failed take is in flight until its horizon.
 //! * The key may expire once its ttl has passed since the *start* of the operation that set it. It must be gone once
 //!   the ttl and an allowance have passed since the *reply* ([`Spec::latest_expiry`]). `PTTL` lies within these bounds.
 //! * Leaving the key without an expiry is an error without effect. `SETNX` alone gets nine tenths of the longest ttl.

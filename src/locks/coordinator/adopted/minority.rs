@@ -21,6 +21,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::proposal::{Proposed, Source};
+use super::recent::Entry as _;
 use super::{Execution, OUTDATED, Tried, unchanged};
 use crate::adopt::{Evaluated, HeldKey, KeyChange, LockCode};
 use crate::coordinator::Coordinator;
@@ -82,18 +83,24 @@ impl Coordinator {
     /// Runs beside a change of a count, which has no time to find out that a member has failed before its rescue begins.
     pub(super) async fn rescue_early(self: &Arc<Self>, code: &LockCode) -> Infallible {
         let is_silent = |node: &dyn LockNode| node.round_trip().is_none() || node.silent_for() >= REPAIR_DELAY;
-        // A member that refuses writes is not silent.
+        let is_own = |record: &AdoptedRecord| {
+            let held = HeldKey::by_value(Bytes::copy_from_slice(record.value()), 1);
+            let evaluated = code.evaluate(Some(&held), self.wall_clock_ms());
+            evaluated.is_ok_and(|it| matches!(it.change, KeyChange::Overwrite(..)))
+        };
+
+        // A member that refuses writes is not silent, so any delay counts, except that of a waiter's shared read.
         let latest = Some(self.clock.now().after(EARLY_RESCUE_DELAY));
+        let polled = || self.adopted.polled.find(&code.resource, self.clock.now());
+        let is_late = || self.is_past(latest) && polled().is_none_or(|it| is_own(it.record()));
         sleep(REPAIR_DELAY).await;
-        while !self.is_past(latest) && !self.nodes(self.quorum()).any(|(_, node)| is_silent(node.as_ref())) {
+        while !is_late() && !self.nodes(self.quorum()).any(|(_, node)| is_silent(node.as_ref())) {
             sleep(REPAIR_DELAY / 2).await;
         }
 
         let read = self.read_records(&code.resource, |seen, quorum| !exposed(seen, quorum).is_empty(), Voters::Sound);
         for record in read.answer(|records| exposed(&records.inspect, read.quorum)).await {
-            let held = HeldKey::by_value(Bytes::copy_from_slice(record.value()), 1);
-            let evaluated = code.evaluate(Some(&held), self.wall_clock_ms());
-            if evaluated.is_ok_and(|it| matches!(it.change, KeyChange::Overwrite(..))) {
+            if is_own(&record) {
                 self.rescue(&code.resource, &record);
             }
         }

@@ -131,9 +131,8 @@ fn excused_refusals(spec: &Spec, history: &[&Operation]) -> Vec<bool> {
         let ttl_ms = if let Some(Value::Integer(number @ 0..)) = reply { number.cast_unsigned() } else { 1 };
         let refusal = model::run(spec, request, Some(Entry { value: LockValue::MAX, ttl_ms: Some(ttl_ms) }));
         let reads = refusal.key.value_read || request.commands.iter().any(|command| command.reads_ttl());
-        let is_renewing_take = matches!(request.commands[..], [Command::SetNx(_), Command::Expire(1.., _)]);
         let is_blind = (!reads || request.commands.len() == 1)
-            && (refusal.key.writes == Writes::Nothing || is_renewing_take)
+            && refusal.key.writes == Writes::Nothing
             && request.framing != Framing::Watched;
         excused[index] = overlaps && is_blind && reply.as_ref().is_some_and(|reply| refusal.matches(reply));
         earlier_takes_end = earlier_takes_end.max(Some(if reply.is_some() { *end } else { spec.horizon(operation) }));
