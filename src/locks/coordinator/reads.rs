@@ -59,7 +59,8 @@ impl Count for ReaderLists {
 
     fn count(&mut self, node: NodeId, vote: ReadersVote, quorum: Quorum) -> bool {
         self.0[node.index()] = vote;
-        Readers::are_known(&self.0, quorum)
+        // Members that have lost their data agree that there are none, whatever a survivor has.
+        self.1 != Voters::All && Readers::are_known(&self.0, quorum)
     }
 
     fn voters(&self) -> Voters {
