@@ -44,6 +44,7 @@ mod unconfirmed;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -147,9 +148,11 @@ impl Coordinator {
         client: &Arc<ClientPresence>,
     ) -> Result<Served, Unserved> {
         let (patience, last_write) = self.begin_command(code, client).await;
+        let is_holders = AtomicBool::new(false);
         let mut execution = Execution::new(self, code, max_ttl, client, patience);
+        execution.is_holders = Some(&is_holders);
         execution.held_back = last_write.as_ref().map(|last| last.record.clone());
-        let rescue = OptionFuture::from(code.counts().then(|| Box::pin(self.rescue_early(code))));
+        let rescue = OptionFuture::from(code.counts().then(|| Box::pin(self.rescue_early(code, &is_holders))));
         let served = tokio::select! {
             biased;
             served = execution.run(last_write) => served,
@@ -206,6 +209,8 @@ struct Execution<'a> {
     client: &'a ClientPresence,
     deadlines: Deadlines,
     patience: Patience,
+    /// Tells the early rescue that the command has met a grant whose count it would change.
+    is_holders: Option<&'a AtomicBool>,
     doubt: Option<Box<Doubt>>,
     /// The grant whose delay after a clock step this proxy has waited out.
     held_back: Option<AdoptedRecord>,
@@ -264,6 +269,7 @@ impl<'a> Execution<'a> {
                 coordinator.contention_time(),
             ),
             patience,
+            is_holders: None,
             doubt: None,
             held_back: None,
             count_change: None,
@@ -689,6 +695,9 @@ impl<'a> Execution<'a> {
         }
         let held = HeldKey::by_value(Bytes::copy_from_slice(latest.value()), self.coordinator.shown_ms(state));
         let evaluated = self.evaluate(Some(&held))?;
+        if let Some(is_holders) = self.is_holders.filter(|_| evaluated.count_change.is_some()) {
+            is_holders.store(true, Ordering::Relaxed);
+        }
         if evaluated.replaces_holder && self.code.protects_holder {
             return Err(CommandError::AdoptedHolder(shown(self.code.resource.as_bytes())).into());
         }

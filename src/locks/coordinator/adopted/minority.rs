@@ -15,13 +15,13 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::proposal::{Proposed, Source};
-use super::recent::Entry as _;
 use super::{Execution, OUTDATED, Tried, unchanged};
 use crate::adopt::{Evaluated, HeldKey, KeyChange, LockCode};
 use crate::coordinator::Coordinator;
@@ -81,7 +81,7 @@ impl Coordinator {
     }
 
     /// Runs beside a change of a count, which has no time to find out that a member has failed before its rescue begins.
-    pub(super) async fn rescue_early(self: &Arc<Self>, code: &LockCode) -> Infallible {
+    pub(super) async fn rescue_early(self: &Arc<Self>, code: &LockCode, is_holders: &AtomicBool) -> Infallible {
         let is_silent = |node: &dyn LockNode| node.round_trip().is_none() || node.silent_for() >= REPAIR_DELAY;
         let is_own = |record: &AdoptedRecord| {
             let held = HeldKey::by_value(Bytes::copy_from_slice(record.value()), 1);
@@ -89,10 +89,9 @@ impl Coordinator {
             evaluated.is_ok_and(|it| matches!(it.change, KeyChange::Overwrite(..)))
         };
 
-        // A member that refuses writes is not silent, so any delay counts, except that of a waiter's shared read.
+        // A member that refuses writes is not silent, so any delay counts. But a crowd of rivals would congest the links.
         let latest = Some(self.clock.now().after(EARLY_RESCUE_DELAY));
-        let polled = || self.adopted.polled.find(&code.resource, self.clock.now());
-        let is_late = || self.is_past(latest) && polled().is_none_or(|it| is_own(it.record()));
+        let is_late = || self.is_past(latest) && is_holders.load(Ordering::Relaxed);
         sleep(REPAIR_DELAY).await;
         while !is_late() && !self.nodes(self.quorum()).any(|(_, node)| is_silent(node.as_ref())) {
             sleep(REPAIR_DELAY / 2).await;
