@@ -394,7 +394,7 @@ impl<C: Count> Ballot<C::Vote> for SingleRound<C> {
     }
 
     fn generation(&self) -> Option<u32> {
-        // A read of all members counts no quorum, so a new server voids nothing.
+        // Such a round counts no quorum, so a new server voids nothing.
         (self.with(C::voters) != Voters::All).then(|| self.quorum.generation())
     }
 

@@ -1,11 +1,11 @@
 //! Single failures at their worst moments. The oracles of the routine worlds accept no error and no late reply.
 
 use super::{HOLDER, ONCE, expect, rival, without};
-use crate::clients::{Client, Code, Kind, Renewal};
+use crate::clients::{Client, Code, Ending, Kind, Renewal};
 use crate::hosts::{A, ABC, B, C, P0, P1, P2, PROXIES};
 use crate::oracles::Oracle;
 use crate::schedule::Event::{
-    Alone, Call, ChangeMembers, Cut, Freeze, Isolate, Pause, RefuseWrites, Run, Slow, Start, Step, Stop,
+    Alone, Before, Call, ChangeMembers, Cut, Freeze, Isolate, Pause, RefuseWrites, Run, Slow, Start, Step, Stop,
 };
 use crate::schedule::How::{Crash, Wipe};
 use crate::schedule::{EVER, Event, Ms, Schedule};
@@ -109,7 +109,7 @@ fn a_restart_waits_for_the_repair_of_a_dead_proxys_lock() {
 /// The release through the second proxy reaches C before the first one's `SET`.
 #[test]
 fn a_restart_waits_for_the_removal_of_a_stray() {
-    let holder = Client { ending: crate::clients::Ending::ReleaseAt(1), ..ONCE };
+    let holder = Client { ending: Ending::ReleaseAt(1), ..ONCE };
     let schedule = routine(15_000, [alone(0, Cut(P0, C, 900)), (10, Run(holder))]);
     expect(&schedule, |world| world.storing_at(2_000) == C && world.storing_at(14_000).count() == 0);
 }
@@ -219,4 +219,19 @@ fn rivals_that_read_the_value_do_not_duel_with_the_holder() {
     let racers = [0, 1, 2].map(|proxy| (3_000, Run(racer(proxy))));
     let schedule = routine(40_000, sites.map(|event| (0, event))).and(racers).with_proxies(3);
     expect(&schedule, |world| world.held() > 45);
+}
+
+/// The step voids the rounds in flight, as the return of the missing member does with those from before its failure.
+#[test]
+fn a_release_on_a_minority_outlasts_a_new_view() {
+    for code in [Code::Set, Code::Hash] {
+        let holder = Client { kind: Kind::Adopted, code, hold: (1_000, 1_000), ending: Ending::ReleaseAt(1), ..ONCE };
+        let events = [
+            (0, Call(C, "SET lock#0 0123456789012345678901234567890123456789 PX 3000")),
+            (10, Run(holder)),
+            (500, Stop(B, Crash, EVER)),
+            (500, Before("take_over", A, 100, vec![Step(A | C, 400)])),
+        ];
+        expect(&Schedule::new(4_000, events), |world| world.ledger.grants[0].released.is_some());
+    }
 }

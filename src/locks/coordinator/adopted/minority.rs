@@ -244,9 +244,13 @@ impl Execution<'_> {
         let resource = &self.code.resource;
         let released = record.released_on_minority();
         let answered = read.with(|records| records.inspect.answered());
-        let round = coordinator.submit_revision(resource, read.quorum, coordinator.clock.now(), |node| {
+        let replace = |node| {
             answered.contains(node).then(|| Revision::Replace { found: record.clone(), record: released.clone() })
-        });
+        };
+
+        // This round counts no quorum, so the missing member's return must not void it. A retry could not tell its effect.
+        let round =
+            coordinator.submit_revision_with(Voters::All, resource, read.quorum, coordinator.clock.now(), replace);
 
         complete_or(&round, |votes| !votes.applied.is_empty()).await;
         if round.with(|votes| votes.applied.is_empty()) {

@@ -32,7 +32,7 @@ use crate::lock::{
     AdoptedRecord, GrantState, Holder, InspectVote, KeyState, Moment, NodeId, NodeSet, Quorum, Resource, Revision,
     Sighting, TakeOverVote, Ttl,
 };
-use crate::primary::{Count, SingleRound, operation, writes};
+use crate::primary::{Count, SingleRound, Voters, operation, writes};
 
 /// The change that a Paxos proposal makes to the latest version of a held adopted lock.
 pub(super) enum Proposal {
@@ -146,6 +146,7 @@ pub(super) struct RevisionTally {
     /// `ROUND_MAX_DURATION` later.
     started: Moment,
     clock: Clock,
+    voters: Voters,
 }
 
 impl Count for RevisionTally {
@@ -158,6 +159,10 @@ impl Count for RevisionTally {
             TakeOverVote::Silent | TakeOverVote::Unsent => {}
         }
         self.applied.len() >= quorum.needed() || self.rejected.len() >= quorum.denying()
+    }
+
+    fn voters(&self) -> Voters {
+        self.voters
     }
 
     fn is_overdue(&self) -> bool {
@@ -498,7 +503,20 @@ impl Coordinator {
         started: Moment,
         revision: impl Fn(NodeId) -> Option<Revision>,
     ) -> Arc<SingleRound<RevisionTally>> {
-        let votes = RevisionTally { applied: NodeSet::EMPTY, rejected: NodeSet::EMPTY, started, clock: self.clock };
+        self.submit_revision_with(Voters::Sound, resource, quorum, started, revision)
+    }
+
+    /// Likewise, and counts the replies of `voters`.
+    pub(super) fn submit_revision_with(
+        &self,
+        voters: Voters,
+        resource: &Resource,
+        quorum: Quorum,
+        started: Moment,
+        revision: impl Fn(NodeId) -> Option<Revision>,
+    ) -> Arc<SingleRound<RevisionTally>> {
+        let votes =
+            RevisionTally { applied: NodeSet::EMPTY, rejected: NodeSet::EMPTY, started, clock: self.clock, voters };
         let round = SingleRound::new(votes, quorum);
         for (id, node) in self.nodes(quorum) {
             if let Some(revision) = revision(id).map(Box::new) {
