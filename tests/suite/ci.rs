@@ -109,6 +109,7 @@ fn a_user_without_root_gets_one_list_of_missing_tools() {
         ("apt-get", &tools, "run: apt-get install redis-server python3 python3-venv jq iproute2\n"),
         ("dnf", &tools, "run: dnf install redis python3 jq iproute\n"),
         ("dnf", &tools, "It provides: redis-server python3 jq\n"),
+        ("brew", &["redis", "valkey", "jq"], "tools: run: brew install micromamba jq\n"),
         ("another", &tools, "missing: redis-server python3 jq ip\n"),
     ] {
         let advice = advice(manager, tools);
