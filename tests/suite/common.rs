@@ -9,6 +9,7 @@
 //! * `bystander`: a background client that must keep being served.
 //! * `descriptors`: file descriptor limits.
 //! * `http`: a client for the admin endpoints.
+//! * `macos`: an emulation of what differs there.
 //!
 //! A test that injects no faults only needs its own keys ([`unique_key`](support::unique_key)), and uses the servers
 //! and proxy that the whole test process shares ([`Rig::shared`]). A test that cuts connections needs its own relays
@@ -19,6 +20,7 @@ mod bystander;
 mod descriptors;
 mod http;
 mod locks;
+pub(crate) mod macos;
 mod proxies;
 mod records;
 mod rigs;

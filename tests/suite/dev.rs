@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
-use support::{TIMEOUT, eventually, redis_cli};
+use support::{TIMEOUT, eventually, redis_cli, run_program};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
 
-use crate::common::{get, get_until};
+use crate::common::{get, get_until, macos};
 
 const PROXY: &str = env!("CARGO_BIN_EXE_redlock-proxy");
 
@@ -206,4 +206,20 @@ async fn dev_reports_a_lost_primary_and_keeps_locking() {
         }
     }
     assert_eq!(lines_of(&dev, &["RLOCK", "job", "30000"]).await.len(), 2);
+}
+
+#[tokio::test]
+async fn a_server_on_all_addresses_keeps_its_port_on_macos() {
+    let script = r#"
+        ip link set lo up
+        redis-server --save '' --dir "$TMPDIR" > /dev/null &
+        until redis-cli PING > /dev/null 2>&1; do sleep 0.02; done
+        read -r line < <("$0" dev) && echo "$line""#;
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let environment = [("LD_PRELOAD", macos::emulation()), ("TMPDIR", folder.path().to_str().expect("UTF-8"))];
+
+    // The PID namespace kills the servers when the shell exits.
+    let arguments = ["--map-root-user", "--net", "--pid", "--fork", "--kill-child", "bash", "-c", script, PROXY];
+    let output = run_program("unshare", &arguments, &environment).await;
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "6379 is taken, using 6380\n", "{output:?}");
 }

@@ -42,6 +42,8 @@ const DEFAULT_PORT: u16 = 6379;
 const PAGE_PORT: u16 = 9379;
 /// Number of further ports to try if the default port is taken.
 const PORTS_TRIED: u16 = 100;
+/// A free port refuses a connection immediately, unless a firewall drops it.
+const PORT_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs `redlock-proxy dev`: starts temporary local Redis-compatible servers and a proxy, and returns once all of them
 /// have shut down.
@@ -260,7 +262,14 @@ fn listen_address(wanted: Option<Address>) -> Result<(Address, String), DevError
 }
 
 fn first_free(from: u16) -> Option<u16> {
-    (from..=from.saturating_add(PORTS_TRIED)).find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
+    (from..=from.saturating_add(PORTS_TRIED)).find(|port| is_free((Ipv4Addr::LOCALHOST, *port).into()))
+}
+
+/// A bind alone proves nothing on macOS, where it succeeds beside a server that listens on all addresses, and would then
+/// take that server's new connections.
+fn is_free(address: SocketAddr) -> bool {
+    let has_server = std::net::TcpStream::connect_timeout(&address, PORT_CHECK_TIMEOUT).is_ok();
+    !has_server && TcpListener::bind(address).is_ok()
 }
 
 fn cannot(what: &'static str) -> impl FnOnce(io::Error) -> DevError {

@@ -18,7 +18,10 @@ use std::process::Stdio;
 use std::{fs, io};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, kill_process, kill_process_group, wait};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpgid, getpid, kill_process, kill_process_group,
+    wait, waitid,
+};
 
 use super::RunEnd;
 use super::nesting::JobLock;
@@ -211,6 +214,13 @@ impl CommandTree {
             }
         }
     }
+}
+
+/// Whether a child has exited or stopped. It is left for [`CommandTree::change`] to reap.
+pub(super) fn has_changed_child() -> bool {
+    let changes = WaitIdOptions::EXITED | WaitIdOptions::STOPPED;
+    let found = waitid(WaitId::All, changes | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT);
+    !matches!(found, Ok(None) | Err(Errno::CHILD))
 }
 
 /// Sends `signal` to `process`, and to the process group that it has founded, if any.
