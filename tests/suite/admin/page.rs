@@ -1,10 +1,10 @@
 //! What the status page displays, according to its own script, in health and in trouble.
 
 use serde_json::Value as Json;
-use support::{Fleet, Kind, Server, ServerOptions, Value, eventually, run_program, shared, unique_key};
+use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually, run_program, shared, unique_key};
 
 use super::start_with_admin;
-use crate::common::{SESSION_TTL, admin_address, bind, get_until, granted, patient, start, take};
+use crate::common::{PROXY, SESSION_TTL, admin_address, bind, get_until, granted, patient, start, take};
 
 /// The text of each of the page's elements, by its ID.
 struct Rendered(Json);
@@ -77,6 +77,17 @@ async fn failing_requests_change_the_verdict() {
     page.assert_shows("level", "bad");
     page.assert_shows("verdict", "Lock requests are failing");
     page.assert_shows("servers", &format!("{}|! misses requests", fleet[1].address()));
+}
+
+#[tokio::test]
+async fn a_command_in_the_verdict_is_shown_as_code() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let options = patient(fleet.addresses()).set("new_set", "wait").set("admin.listen", "127.0.0.1:0");
+    let proxy = Proxy::start(PROXY, options).await;
+    let address = admin_address(&proxy).await;
+    state_until(&address, |state| state["why_not_ready"].as_str().is_some_and(|why| why.contains('`'))).await;
+
+    Rendered::at(&address).await.assert_shows("reasons", "|redlock-proxy primaries begin");
 }
 
 #[tokio::test]

@@ -30,6 +30,9 @@ function fill(element, content, attributes) {
 const make = (name, content, attributes = {}) => fill(document.createElement(name), content, attributes);
 const makeSvg = (name, content, attributes) => fill(document.createElementNS("http://www.w3.org/2000/svg", name), content, attributes);
 
+/** Shows the commands that a message quotes in backticks as code. */
+const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? make("code", part) : part));
+
 const count = (number) => number.toLocaleString("en");
 const one = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 const rate = (each) => (each >= 10 || each === 0 ? count(Math.round(each)) : each.toFixed(1));
@@ -108,7 +111,7 @@ const votes = (state) => `${state.voting} of ${state.primaries.length} primaries
 function showVerdict(level, headline, sentences) {
   at("status").setAttribute("data-level", level);
   at("verdict").replaceChildren(headline);
-  at("reasons").replaceChildren(...sentences.filter(Boolean).map((sentence) => make("p", sentence)));
+  at("reasons").replaceChildren(...sentences.filter(Boolean).map((sentence) => make("p", withCode(sentence))));
   document.title = `${SYMBOLS[level]} redlock-proxy`;
 }
 
@@ -143,7 +146,7 @@ const UPSTREAM_STATES = {
   down: ["bad", "is down"],
 };
 
-const problem = (text) => text && make("p", text, { class: "problem" });
+const problem = (text) => text && make("p", withCode(text), { class: "problem" });
 const detail = (text) => text && make("p", text, { class: "detail" });
 
 function card(role, address, [level, meaning], lines) {
