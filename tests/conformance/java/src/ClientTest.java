@@ -1,6 +1,8 @@
+import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -8,14 +10,20 @@ import io.lettuce.core.RedisClient;
 import io.lettuce.core.api.sync.RedisCommands;
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.Consumer;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -69,6 +77,51 @@ final class ClientTest {
   }
 
   @Test
+  void observersSeeEachChangeOnceAndOutlastOutages() throws Exception {
+    var seen = new LinkedBlockingQueue<Optional<String>>();
+    try (var relay = Rig.Faulty.start("hold", "RLOCK")) {
+      var client = RedlockClient.create(relay.url());
+      Callable<Void> observe =
+          () -> {
+            client.observe("observed", seen::add);
+            return null;
+          };
+      final var observer = Rig.spawn(observe);
+      assertEquals(Optional.empty(), seen.take());
+      final Term first = locks.campaign(Rig.lasting("observed"), "first");
+      assertEquals(Optional.of("first"), seen.take());
+
+      // The first request starts the outage, and the others outlast one of the observer's.
+      var brief = Rig.lasting("outage").waitAtMost(Duration.ofMillis(1));
+      assertThrows(RedlockException.class, () -> client.acquire(brief));
+      assertThrows(RedlockException.class, () -> client.leader("observed"));
+      relay.resume();
+      first.close();
+      assertEquals(Optional.empty(), seen.take());
+
+      client.close();
+      var error = assertThrows(ExecutionException.class, observer::get);
+      assertInstanceOf(IllegalStateException.class, error.getCause());
+    }
+  }
+
+  @Test
+  void requestsWithTheSameKeysAndOptionsAreEqual() {
+    var hour = Duration.ofHours(1);
+    Supplier<List<LockRequest>> variants =
+        () -> {
+          var plain = LockRequest.of("a");
+          return List.of(
+              plain, LockRequest.of("a", "b"), plain.ttl(hour), plain.waitAtMost(hour),
+              plain.holdAtMost(hour), plain.fenced(), plain.shared(), plain.permits(2),
+              plain.permits(3));
+        };
+    assertEquals(Set.copyOf(variants.get()), Set.copyOf(variants.get()));
+    assertEquals(1, variants.get().stream().filter(LockRequest.of("a")::equals).count());
+    assertNotEquals(LockRequest.of("a").permits(2), LockRequest.of("a").permits(3));
+  }
+
+  @Test
   void badRequestsAreNotRetried() {
     var lock = LockRequest.of("bad");
     var forever = ChronoUnit.FOREVER.getDuration();
@@ -79,7 +132,16 @@ final class ClientTest {
     assertThrows(IllegalArgumentException.class, () -> lock.fenced().shared());
     assertThrows(IllegalArgumentException.class, () -> lock.ttl(Duration.ofMillis(30)));
 
-    for (String url : List.of("localhost:1", "redis://:secret@localhost:x", "redis://:secret @")) {
+    var urls =
+        List.of(
+            "",
+            "localhost",
+            "redis://:secret@localhost:x",
+            "redis://:secret @",
+            "unix:relative",
+            "unix://:secret@/path",
+            "rediss://:secret@localhost:1/?ca_file=/none");
+    for (String url : urls) {
       var error = assertThrows(IllegalArgumentException.class, () -> RedlockClient.create(url));
       assertFalse(error.toString().contains("secret"));
     }
@@ -87,11 +149,12 @@ final class ClientTest {
 
   @Test
   void wrongPasswordsAreNotRetried() {
-    for (String login : List.of("//", "//:wrong@")) {
+    for (String login : List.of("//", "//:wrong@", "//:with,comma@")) {
       try (var stranger = RedlockClient.create(Rig.PROXY.replaceFirst("//.*@", login))) {
         var error =
             assertThrows(RedlockException.class, () -> stranger.acquire(LockRequest.of("login")));
         assertTrue(error.getMessage().matches(".*(NOAUTH|WRONGPASS).*"), error.getMessage());
+        assertThrows(RedlockException.class, () -> stranger.observe("login", leader -> {}));
       }
     }
   }
@@ -132,6 +195,44 @@ final class ClientTest {
   }
 
   @Test
+  void noLossWaitsForAnotherCallback() throws Exception {
+    var running = new CountDownLatch(3);
+    var callbacks = new ArrayList<FutureTask<Boolean>>();
+    for (int number = 0; number < 3; number++) {
+      var callback = new FutureTask<>(() -> running.await(Rig.PATIENCE.toSeconds(), SECONDS));
+      callbacks.add(callback);
+      var request = Rig.lasting("news" + number).holdAtMost(Duration.ofSeconds(1));
+      Consumer<LockLostException> block =
+          loss -> {
+            running.countDown();
+            callback.run();
+          };
+      locks.acquire(request).onLost(block);
+    }
+    for (var callback : callbacks) {
+      assertTrue(callback.get());
+    }
+  }
+
+  @Test
+  void closingLostTermsDoesNotWaitForTheRelease() throws Exception {
+    try (var relay = Rig.Faulty.start("hold", "UNLOCK");
+        var client = RedlockClient.create(relay.url())) {
+      final Term held = client.acquire(Rig.lasting("waits"));
+      Term lost = client.acquire(LockRequest.of("hurries").ttl(Rig.SHORT_TTL));
+      takeOver("hurries", lost);
+      Rig.eventually(lost::isBroken);
+
+      // The held term's release waits for its reply, and starts first.
+      var slow = Rig.spawn(Executors.callable((Runnable) held::close));
+      Rig.eventually(() -> !held.isHeld());
+      assertThrows(LockLostException.class, lost::close);
+      assertFalse(slow.isDone());
+      relay.resume();
+    }
+  }
+
+  @Test
   void releasesReportBrokenLocksUnlessRepeated() throws Exception {
     Term broken = locks.acquire(Rig.lasting("released", "intact"));
     takeOver("released", broken);
@@ -167,9 +268,33 @@ final class ClientTest {
   @Test
   void requestsThatDoNotWaitGetPastSilentProxies() throws Exception {
     try (var relay = Rig.Faulty.start("hold", "RLOCK");
-        var client = RedlockClient.create(relay.url(), Rig.PROXY)) {
+        var second = Rig.Faulty.start("hold", "RLOCK");
+        var client = RedlockClient.create(relay.url(), second.url(), Rig.PROXY)) {
       client.acquire(Rig.lasting("past").waitAtMost(Duration.ZERO)).close();
       Rig.assertFree(locks, "past");
+    }
+  }
+
+  @Test
+  void oneTryOutlastsShortWaitsButEnds() throws Exception {
+    try (var relay = Rig.Faulty.start("hold", "RLOCK");
+        var client = RedlockClient.create(relay.url())) {
+      var once = Rig.spawn(() -> client.acquire(Rig.lasting("once").waitAtMost(Duration.ZERO)));
+      var brief = Rig.lasting("brief").waitAtMost(Duration.ofSeconds(1));
+      assertThrows(RedlockException.class, () -> client.acquire(brief));
+      assertFalse(once.isDone());
+
+      var error = assertThrows(ExecutionException.class, once::get);
+      assertEquals(RedlockException.class, error.getCause().getClass());
+    }
+  }
+
+  @Test
+  void oneTryEndsAtProxiesThatKeepShuttingDown() throws Exception {
+    try (var relay = Rig.Faulty.start("drain", "RLOCK");
+        var client = RedlockClient.create(relay.url())) {
+      var once = Rig.lasting("drained").waitAtMost(Duration.ZERO);
+      assertThrows(RedlockException.class, () -> client.acquire(once));
     }
   }
 

@@ -19,13 +19,7 @@ import redlock.proxy.Term;
 /** Takes and releases locks with the Java package, as its input says. */
 final class Driver {
   public static void main(String[] args) throws IOException {
-    var urls = Stream.of(System.getenv("PROXIES").split(",")).map(RedisURI::create).toList();
-    var tls = SslOptions.builder();
-    if (urls.get(0).isSsl() && System.getenv("SSL_CERT_FILE") != null) {
-      tls.trustManager(new File(System.getenv("SSL_CERT_FILE")));
-    }
-    var locks = RedlockClient.create(urls, tls.build());
-
+    var locks = connect(System.getenv("PROXIES").split(","));
     Map<String, Job> jobs = new HashMap<>();
     var input = new BufferedReader(new InputStreamReader(System.in));
     for (String line = input.readLine(); line != null; line = input.readLine()) {
@@ -35,10 +29,31 @@ final class Driver {
         case "give" -> jobs.get(words[1]).done.complete(null);
         case "cancel" -> jobs.get(words[1]).interrupt();
         case "leader" -> System.out.println(words[1] + " " + leader(locks, words[2]));
+        case "observe" -> new Thread(() -> observe(locks, words[1], words[2])).start();
+        case "validity" -> System.out.println(words[1] + " " + jobs.get(words[1]).validityMs());
         default -> System.out.println(words[1] + " " + Thread.activeCount());
       }
     }
     System.exit(0);
+  }
+
+  private static RedlockClient connect(String[] addresses) {
+    String trusted = System.getenv("SSL_CERT_FILE");
+    boolean needsTrust = addresses[0].startsWith("rediss:") && !addresses[0].contains("ca_file");
+    if (trusted == null || !needsTrust) {
+      return RedlockClient.create(addresses);
+    }
+
+    var tls = SslOptions.builder().trustManager(new File(trusted)).build();
+    return RedlockClient.create(Stream.of(addresses).map(RedisURI::create).toList(), tls);
+  }
+
+  private static void observe(RedlockClient locks, String job, String election) {
+    try {
+      locks.observe(election, leader -> System.out.println(job + " " + leader.orElse("none")));
+    } catch (InterruptedException | RedlockException e) {
+      System.out.println(job + " failed " + e);
+    }
   }
 
   private static String leader(RedlockClient locks, String election) {
@@ -55,6 +70,8 @@ final class Driver {
     private final RedlockClient locks;
     private final LockRequest request;
     private final long patienceMs;
+    private final boolean isWatching;
+    private volatile Term held;
 
     Job(RedlockClient locks, String[] words) {
       super(words[1]);
@@ -68,6 +85,11 @@ final class Driver {
             default -> exclusive;
           };
       patienceMs = Long.parseLong(words[5]);
+      isWatching = words[4].equals("watch");
+    }
+
+    long validityMs() {
+      return held.validity().toMillis();
     }
 
     @Override
@@ -75,14 +97,24 @@ final class Driver {
       CompletableFuture.delayedExecutor(patienceMs, MILLISECONDS, Runnable::run)
           .execute(this::interrupt);
       try (Term term = locks.acquire(request)) {
+        held = term;
         System.out.println(getName() + " held");
-        term.onLost(loss -> done.complete(null));
+        term.onLost(loss -> onLost());
         done.join();
       } catch (InterruptedException | RedlockException e) {
         System.out.println(getName() + " failed " + e + ", caused by " + e.getCause());
         return;
       }
       System.out.println(getName() + " released");
+    }
+
+    private void onLost() {
+      if (isWatching) {
+        System.out.println(getName() + " lost");
+        done.join();
+      } else {
+        done.complete(null);
+      }
     }
   }
 }

@@ -5,6 +5,7 @@ import io.netty.util.concurrent.DefaultThreadFactory;
 import java.io.IOException;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
@@ -51,10 +52,46 @@ final class Rig {
     return task;
   }
 
+  /** A proxy with its own flags. SERVER is its only primary, and its upstream. */
+  record OwnProxy(Process process) implements AutoCloseable {
+    static OwnProxy start(String... flags) throws IOException {
+      String server = System.getenv("SERVER");
+      var command = new ProcessBuilder(System.getenv("BUILT") + "/redlock-proxy");
+      command.command().addAll(List.of("--primary=" + server, "--upstream=" + server));
+      command.command().addAll(List.of("--set=new_set=at_once", "--set=node_timeout_ms=900"));
+      command.command().addAll(List.of(flags));
+      return new OwnProxy(command.redirectErrorStream(true).start());
+    }
+
+    /** Returns the port of the next address on which it listens. */
+    String nextPort() throws IOException {
+      var log = new StringBuilder();
+      for (String line; (line = process.inputReader().readLine()) != null; ) {
+        if (line.contains(" listening address=")) {
+          return line.replaceFirst(".*127.0.0.1:(\\d+).*", "$1");
+        }
+        log.append(line).append('\n');
+      }
+      throw new IOException("the proxy has ended: " + log);
+    }
+
+    @Override
+    public void close() {
+      process.destroy();
+      process.onExit().join();
+    }
+  }
+
   /** The relay of faulty.py. */
   record Faulty(Process process, String url) implements AutoCloseable {
     static Faulty start(String fault, String word) throws IOException {
-      Process process = new ProcessBuilder("bin/python", "faulty.py", fault, word).start();
+      return start(fault, word, PROXY);
+    }
+
+    static Faulty start(String fault, String word, String proxy) throws IOException {
+      var command = new ProcessBuilder("bin/python", "faulty.py", fault, word);
+      command.environment().put("PROXIES", proxy);
+      Process process = command.start();
       return new Faulty(process, process.inputReader().readLine());
     }
 

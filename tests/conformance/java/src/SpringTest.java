@@ -1,12 +1,21 @@
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.lang.ref.WeakReference;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.List;
+import java.util.Queue;
 import java.util.UUID;
 import java.util.concurrent.Callable;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.Lock;
 import net.javacrumbs.shedlock.core.LockExtender;
 import net.javacrumbs.shedlock.core.LockProvider;
@@ -15,13 +24,16 @@ import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
 import org.junit.jupiter.api.Nested;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import org.springframework.boot.SpringApplication;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
+import org.springframework.integration.leader.Context;
 import org.springframework.integration.leader.DefaultCandidate;
 import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
+import redlock.proxy.LockLostException;
 import redlock.proxy.RedlockClient;
 import redlock.proxy.Term;
 import redlock.proxy.shedlock.RedlockProvider;
@@ -198,6 +210,80 @@ final class SpringTest {
   }
 
   @Test
+  void theRegistryHasOneLockForEachKeyThatIsInUse() throws Exception {
+    var registry = new RedlockRegistry(rival, "equal");
+    Lock lock = registry.obtain("a");
+    var unused = new WeakReference<>(registry.obtain("b"));
+    Rig.eventually(
+        () -> {
+          System.gc();
+          return unused.refersTo(null);
+        });
+
+    assertSame(lock, registry.obtain("a"));
+    assertNotEquals(lock, registry.obtain("b"));
+    assertNotEquals(lock, new RedlockRegistry(rival, "equal").obtain("a"));
+    var error = assertThrows(IllegalStateException.class, lock::unlock);
+    assertEquals("You do not own lock at equal:a", error.getMessage());
+  }
+
+  @Test
+  void theLockOfAnEndedThreadExpires() throws Exception {
+    Lock lock = context.getBean(RedlockRegistry.class).obtain("ended");
+    var thread = new Thread(lock::lock);
+    thread.start();
+    thread.join();
+
+    Rig.assertHeld(rival, "registry:ended", Duration.ZERO);
+    assertTrue(lock.tryLock(Rig.PATIENCE.toSeconds(), SECONDS));
+    lock.unlock();
+  }
+
+  @Test
+  void nestedTriesDoNotSucceedWithinTheirWaitOfTheLoss() throws Exception {
+    var client = RedlockClient.create(Rig.PROXY);
+    Lock lock = new RedlockRegistry(client, "registry", Rig.SHORT_TTL).obtain("heartbeat");
+    lock.lock();
+    client.close();
+
+    long heartbeat = SECONDS.toNanos(1);
+    var promised = new AtomicLong(System.nanoTime());
+    Executable beat =
+        () -> {
+          for (long began = System.nanoTime(); ; began = System.nanoTime()) {
+            assertTrue(lock.tryLock(heartbeat, NANOSECONDS));
+            promised.set(began + heartbeat);
+            lock.unlock();
+            Thread.sleep(50);
+          }
+        };
+    assertThrows(LockLostException.class, beat);
+    assertTrue(System.nanoTime() - promised.get() >= 0);
+  }
+
+  @Test
+  void theLeaderIsRevokedBeforeItsSuccessorIsGranted() throws Exception {
+    var events = new LinkedBlockingQueue<String>();
+    // A lock outlasts its validity by 1.6 s: less than a release's timeout, but ample for a thread.
+    try (var proxy = Rig.OwnProxy.start("--listen=127.0.0.1:0", "--set=clock_drift_factor=0.2")) {
+      String url = "redis://127.0.0.1:" + proxy.nextPort();
+      try (var relay = Rig.Faulty.start("hold", "nothing", url);
+          var cutOff = RedlockClient.create(relay.url());
+          var other = RedlockClient.create(url)) {
+        final var first = lead(cutOff, "first", events);
+        assertEquals("first is granted", events.take());
+        final var second = lead(other, "second", events);
+
+        relay.process().destroy();
+        var order = List.of(events.take(), events.take());
+        first.destroy();
+        second.destroy();
+        assertEquals(List.of("first is revoked", "second is granted"), order);
+      }
+    }
+  }
+
+  @Test
   @SuppressWarnings("unchecked") // The interface is generic since Spring Integration 7.
   void theLeaderInitiatorLeadsUntilItsLockIsLost() throws Exception {
     var client = RedlockClient.create(Rig.PROXY);
@@ -230,6 +316,27 @@ final class SpringTest {
     closing.close();
     outcome.get();
     assertThrows(IllegalStateException.class, () -> Rig.assertFree(locks, "shutdown"));
+  }
+
+  @SuppressWarnings("unchecked") // The interface is generic since Spring Integration 7.
+  private static LockRegistryLeaderInitiator lead(
+      RedlockClient client, String name, Queue<String> events) {
+    var candidate =
+        new DefaultCandidate(name, "role") {
+          @Override
+          public void onGranted(Context context) {
+            events.add(name + " is granted");
+          }
+
+          @Override
+          public void onRevoked(Context context) {
+            events.add(name + " is revoked");
+          }
+        };
+    var registry = new RedlockRegistry(client, "registry", Duration.ofSeconds(8));
+    var initiator = new LockRegistryLeaderInitiator(registry, candidate);
+    initiator.start();
+    return initiator;
   }
 
   private static ConfigurableApplicationContext start() {

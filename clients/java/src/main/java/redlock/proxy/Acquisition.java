@@ -20,7 +20,7 @@ import redlock.proxy.RequestException.Kind;
  *
  * <p>It waits with a series of short WAITs. They keep the place in the queue, reveal a silent
  * proxy, and leave most of the validity. The first attempt has none, so a free lock needs no
- * connection of its own.
+ * connection of its own. A wait of zero is one try: it has no deadline, but a number of attempts.
  *
  * <p>A request without a reply may have been granted, or may still arrive, and would then take the
  * lock over from a retry with the same owner. So its owner becomes an orphan, which is used only to
@@ -193,6 +193,9 @@ final class Acquisition {
 
     // The overtime is for one attempt at each proxy, and one more in case of a stale connection.
     long end = failures - drains > proxies.count() ? deadline : deadline + OVERTIME_NANOS;
+    if (request.isOneTry() && failures <= proxies.count()) {
+      end = Time.FOREVER;
+    }
     if (!error.isTransient() || Time.now() >= end) {
       throw new RedlockException("cannot acquire the lock " + request, error);
     }
@@ -200,12 +203,8 @@ final class Acquisition {
   }
 
   private <T> T await(Future<T> work) throws InterruptedException, RequestException {
-    // A silent proxy is left in time for another to have the second half of the overtime.
-    long failover = deadline + OVERTIME_NANOS / 2;
-    boolean mayFailOver = proxies.count() > 1 && Time.now() < failover;
-
     try {
-      return work.get(Time.until(mayFailOver ? failover : deadline + OVERTIME_NANOS), NANOSECONDS);
+      return work.get(Time.until(cutoff()), NANOSECONDS);
     } catch (ExecutionException e) {
       throw RequestException.unwrap(e.getCause());
     } catch (TimeoutException e) {
@@ -213,6 +212,18 @@ final class Acquisition {
       proxies.onFailure(proxy, silence);
       throw silence;
     }
+  }
+
+  /** Returns when to give up on a request, even if its own timeout has not passed. */
+  private long cutoff() {
+    if (request.isOneTry()) {
+      return Time.FOREVER;
+    }
+
+    // A silent proxy is left in time for another to have the second half of the overtime.
+    long failover = deadline + OVERTIME_NANOS / 2;
+    boolean mayFailOver = proxies.count() > 1 && Time.now() < failover;
+    return mayFailOver ? failover : deadline + OVERTIME_NANOS;
   }
 
   private long replyTimeoutNanos(long waitNanos) {

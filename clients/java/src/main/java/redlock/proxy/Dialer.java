@@ -3,6 +3,7 @@ package redlock.proxy;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
+import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.api.StatefulRedisConnection;
 import io.netty.util.NetUtil;
@@ -36,6 +37,7 @@ final class Dialer {
   }
 
   private final Resources resources;
+  private final RedisClient lettuce;
   private final RedisURI uri;
   private final boolean hasName;
   private final AtomicInteger start = new AtomicInteger();
@@ -43,15 +45,18 @@ final class Dialer {
   // Guarded by this.
   private CompletableFuture<List<InetAddress>> lookup;
 
-  Dialer(Resources resources, RedisURI uri) {
+  Dialer(Resources resources, Endpoint endpoint) {
     this.resources = resources;
-    this.uri = withoutClientInfo(uri);
+    lettuce = resources.newLettuce(endpoint);
+    uri = withoutClientInfo(endpoint.uri());
     String host = uri.getHost();
     hasName = host != null && NetUtil.createByteArrayFromIpAddressString(host) == null;
   }
 
   CompletableFuture<StatefulRedisConnection<String, String>> connect() {
-    return hasName ? connectFrom(start.get(), new BitSet(), null) : resources.connect(uri, null);
+    return hasName
+        ? connectFrom(start.get(), new BitSet(), null)
+        : resources.connect(lettuce, uri, null);
   }
 
   /** Goes round the ring once, and then fails with the first error. */
@@ -82,7 +87,7 @@ final class Dialer {
     Timeout slow = resources.schedule(SLOW_DIAL_NANOS, passOver);
 
     return resources
-        .connect(withoutClientInfo(uri), target.address)
+        .connect(lettuce, withoutClientInfo(uri), target.address)
         .whenComplete(
             (connection, error) -> {
               slow.cancel();

@@ -69,6 +69,9 @@ final class Lease {
   /** Whether its holder is done, and has left it to run until the limit. */
   private boolean isLeft;
 
+  /** The thread whose end stops the renewals, or null. */
+  private Thread holder;
+
   private boolean hasWithin = true;
   private Round round = new Round();
   private RequestException lastError;
@@ -103,8 +106,12 @@ final class Lease {
   /** Describes why no validity remains. */
   synchronized LockLostException loss() {
     End reason = end != null ? end : timedEnd();
-    boolean isOrphaned = reason == End.EXPIRED && proxies.closed.isDone();
-    String description = isOrphaned ? "has outlived its client" : reason.description;
+    String description = reason.description;
+    if (reason == End.EXPIRED && proxies.closed.isDone()) {
+      description = "has outlived its client";
+    } else if (reason == End.EXPIRED && hasHolderEnded()) {
+      description = "has outlived the thread " + holder.getName();
+    }
     return new LockLostException(
         "the lock " + request + " " + description, reason == End.EXPIRED ? lastError : null);
   }
@@ -112,6 +119,10 @@ final class Lease {
   void onLost(Consumer<? super LockLostException> callback) {
     // Unlike a future, the executor passes the callback's exceptions to the uncaught handler.
     lost.thenRun(() -> proxies.resources.callbacks.execute(() -> callback.accept(loss())));
+  }
+
+  synchronized void renewWhileAlive(Thread thread) {
+    holder = thread;
   }
 
   /** Moves the limit of a valid lease, and renews it. Completes when that has been decided. */
@@ -174,7 +185,8 @@ final class Lease {
   }
 
   private synchronized Optional<Attempt> nextAttempt() {
-    if (proxies.closed.isDone() && !isLeft) {
+    boolean isOrphaned = proxies.closed.isDone() || hasHolderEnded();
+    if (isOrphaned && !isLeft) {
       sendAt = Time.FOREVER;
     }
     if (end != null || Time.now() < sendAt) {
@@ -277,6 +289,10 @@ final class Lease {
       long delayNanos = Math.min(Time.until(sendAt), remainingNanos());
       timer = proxies.resources.schedule(delayNanos, this::poll);
     }
+  }
+
+  private synchronized boolean hasHolderEnded() {
+    return holder != null && holder.getState() == Thread.State.TERMINATED;
   }
 
   private synchronized End timedEnd() {

@@ -7,7 +7,13 @@ package redlock.proxy;
 public final class LockLostException extends RedlockException {
   private static final long serialVersionUID = 1;
 
-  LockLostException(String message, Throwable cause) {
+  /** Creates an exception without a cause. */
+  public LockLostException(String message) {
+    super(message);
+  }
+
+  /** Creates an exception. The message of {@code cause}, which may be null, is appended. */
+  public LockLostException(String message, Throwable cause) {
     super(message, cause);
   }
 }

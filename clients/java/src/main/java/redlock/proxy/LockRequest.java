@@ -5,6 +5,7 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
+import java.util.Objects;
 
 /**
  * What {@link RedlockClient#acquire} takes. By default, the lock is exclusive, has a ttl of 30 s,
@@ -62,8 +63,10 @@ public final class LockRequest {
   }
 
   /**
-   * Limits the wait. Zero gives up if the lock is taken. The request ends within 2 s of the limit,
-   * even if no proxy answers.
+   * Limits the wait. The request ends within 2 s of the limit, even if no proxy answers.
+   *
+   * <p>Zero is one try instead of a limit. It gives up if the lock is taken, or once each proxy has
+   * failed and one more attempt has too. That takes 11 s with one proxy that is silent.
    */
   public LockRequest waitAtMost(Duration wait) {
     return new LockRequest(keys, mode, ttlNanos, Time.nanos(wait), limitNanos);
@@ -89,10 +92,30 @@ public final class LockRequest {
     return withMode(List.of("PERMITS", Integer.toString(total)));
   }
 
+  /** Returns whether {@code other} has the same keys, in the same order, and the same options. */
+  @Override
+  public boolean equals(Object other) {
+    return other instanceof LockRequest that
+        && keys.equals(that.keys)
+        && mode.equals(that.mode)
+        && ttlNanos == that.ttlNanos
+        && waitNanos == that.waitNanos
+        && limitNanos == that.limitNanos;
+  }
+
+  @Override
+  public int hashCode() {
+    return Objects.hash(keys, mode, ttlNanos, waitNanos, limitNanos);
+  }
+
   /** Returns the keys. */
   @Override
   public String toString() {
     return String.join(", ", keys);
+  }
+
+  boolean isOneTry() {
+    return waitNanos == 0;
   }
 
   boolean isShared() {

@@ -4,7 +4,13 @@ package redlock.proxy;
 public final class NotAcquiredException extends RedlockException {
   private static final long serialVersionUID = 1;
 
-  NotAcquiredException(LockRequest request) {
-    super("another client holds the lock " + request, null);
+  /** Creates an exception with this message. */
+  public NotAcquiredException(String message) {
+    super(message);
+  }
+
+  /** Creates an exception whose message names the keys of {@code request}. */
+  public NotAcquiredException(LockRequest request) {
+    super("another client holds the lock " + request);
   }
 }

@@ -3,8 +3,6 @@ package redlock.proxy;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
-import io.lettuce.core.RedisURI;
-import io.lettuce.core.SslOptions;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -24,16 +22,15 @@ final class Proxies {
   private static final long FIRST_BACKOFF_NANOS = MILLISECONDS.toNanos(100);
   private static final int MAX_DOUBLINGS = 3;
 
-  final Resources resources;
+  final Resources resources = new Resources();
   /** Completes when the client is closed. */
   final CompletableFuture<Void> closed = new CompletableFuture<>();
 
   private final List<Proxy> all;
   private final AtomicInteger current = new AtomicInteger();
 
-  Proxies(List<RedisURI> uris, SslOptions tls) {
-    resources = new Resources(tls);
-    all = uris.stream().map(uri -> new Proxy(resources, uri)).toList();
+  Proxies(List<Endpoint> endpoints) {
+    all = endpoints.stream().map(endpoint -> new Proxy(resources, endpoint)).toList();
   }
 
   int count() {

@@ -42,9 +42,10 @@ final class Proxy {
   private final AtomicLong nextPurgeAt = new AtomicLong();
   private final AtomicLong nextLogAt = new AtomicLong();
 
-  Proxy(Resources resources, RedisURI uri) {
+  Proxy(Resources resources, Endpoint endpoint) {
+    RedisURI uri = endpoint.uri();
     this.resources = resources;
-    this.dialer = new Dialer(resources, uri);
+    this.dialer = new Dialer(resources, endpoint);
     this.address = uri.getSocket() != null ? uri.getSocket() : uri.getHost() + ":" + uri.getPort();
     for (Lane lane : Lane.values()) {
       lanes.put(lane, new SharedConnection(this::open));

@@ -5,7 +5,6 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.SslOptions;
 import java.io.IOException;
-import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
@@ -13,6 +12,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
+import java.util.function.Consumer;
 import java.util.function.IntFunction;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
@@ -37,35 +37,38 @@ public final class RedlockClient implements AutoCloseable {
 
   private static final long WARM_UP_NANOS = SECONDS.toNanos(10);
   private static final long POLL_INTERVAL_MS = 100;
+  private static final long OBSERVE_INTERVAL_MS = 500;
 
   private final String label = hostName() + ":" + ProcessHandle.current().pid();
   private final Proxies proxies;
   private final Cleanup cleanup;
 
-  private RedlockClient(Proxies proxies) {
-    this.proxies = proxies;
-    this.cleanup = new Cleanup(proxies);
+  private RedlockClient(List<Endpoint> endpoints) {
+    if (endpoints.isEmpty()) {
+      throw new IllegalArgumentException("a client needs the URL of at least one proxy");
+    }
+    proxies = new Proxies(endpoints);
+    cleanup = new Cleanup(proxies);
+    proxies.warmUp(WARM_UP_NANOS);
   }
 
   /**
-   * Creates a client for the proxies with these URLs: {@code redis://[[user]:password@]host:port},
-   * or the same with {@code rediss://}, which uses the JVM's trust store.
+   * Creates a client for the proxies at these addresses: {@code host:port}, {@code unix:/path},
+   * {@code redis://[[user]:password@]host:port}, or the same with {@code rediss://}. That uses the
+   * JVM's trust store, unless it ends in {@code /?ca_file=/path}. Like {@code REDLOCK_PROXY_URL},
+   * an argument may list several addresses, separated by commas.
    *
    * <p>It waits up to 10 s for a first attempt to connect, so that loading classes does not count
    * against a short wait. That attempt need not succeed.
    */
   public static RedlockClient create(String... urls) {
-    return create(Stream.of(urls).map(RedlockClient::parse).toList(), SslOptions.create());
+    return new RedlockClient(Stream.of(urls).flatMap(Endpoint::parseList).toList());
   }
 
   /** Like {@link #create(String...)}, with Lettuce's options for credentials and certificates. */
   public static RedlockClient create(List<RedisURI> uris, SslOptions tls) {
-    if (uris.isEmpty()) {
-      throw new IllegalArgumentException("a client needs the URL of at least one proxy");
-    }
-    var proxies = new Proxies(List.copyOf(uris), Objects.requireNonNull(tls));
-    proxies.warmUp(WARM_UP_NANOS);
-    return new RedlockClient(proxies);
+    Objects.requireNonNull(tls);
+    return new RedlockClient(uris.stream().map(uri -> new Endpoint(uri, tls)).toList());
   }
 
   /**
@@ -109,9 +112,39 @@ public final class RedlockClient implements AutoCloseable {
         return Optional.empty();
       }
       if (Time.now() >= deadline) {
-        throw new RedlockException("the primaries cannot tell who holds " + election, null);
+        throw new RedlockException("the primaries cannot tell who holds " + election);
       }
       Thread.sleep(POLL_INTERVAL_MS);
+    }
+  }
+
+  /**
+   * Passes the {@linkplain #leader leader} to {@code listener}: first the current one, and then
+   * each change. It polls on the caller's thread every 500 ms, so it may miss a shorter term. It
+   * outlasts outages, and ends only with an exception, which may be the listener's.
+   *
+   * @throws InterruptedException if the thread is interrupted
+   * @throws RedlockException if the proxy rejects the request or the password
+   * @throws IllegalStateException if the client is closed
+   */
+  public void observe(String election, Consumer<? super Optional<String>> listener)
+      throws InterruptedException {
+    Objects.requireNonNull(listener);
+    for (Optional<String> last = null; ; Thread.sleep(OBSERVE_INTERVAL_MS)) {
+      Optional<String> current;
+      try {
+        current = leader(election);
+      } catch (RedlockException e) {
+        if (e.getCause() instanceof RequestException cause && !cause.isTransient()) {
+          throw e;
+        }
+        continue;
+      }
+
+      if (!current.equals(last)) {
+        last = current;
+        listener.accept(current);
+      }
     }
   }
 
@@ -151,26 +184,6 @@ public final class RedlockClient implements AutoCloseable {
     } catch (ExecutionException e) {
       throw new RedlockException("cannot tell who holds " + key, e.getCause());
     }
-  }
-
-  private static RedisURI parse(String url) {
-    try {
-      // Lettuce would take a malformed authority for a host name, and log it.
-      return RedisURI.create(requireHost(URI.create(url.strip())));
-    } catch (IllegalArgumentException e) {
-      // Its message may contain the password.
-      throw new IllegalArgumentException(
-          "a proxy's URL is redis[s]://[[user]:password@]host:port; pass each as one argument");
-    }
-  }
-
-  private static URI requireHost(URI uri) {
-    // URI has no host if the name contains an underscore, which is common among containers.
-    boolean isParsed = uri.getHost() != null || uri.getRawAuthority() == null;
-    if (!isParsed && !uri.getRawAuthority().matches("(.*@)?[\\w.-]+(:\\d+)?")) {
-      throw new IllegalArgumentException();
-    }
-    return uri;
   }
 
   /** Avoids {@code InetAddress.getLocalHost}, which may wait for a name server. */

@@ -7,7 +7,13 @@ package redlock.proxy;
 public class RedlockException extends RuntimeException {
   private static final long serialVersionUID = 1;
 
-  RedlockException(String message, Throwable cause) {
+  /** Creates an exception without a cause. */
+  public RedlockException(String message) {
+    this(message, null);
+  }
+
+  /** Creates an exception. The message of {@code cause}, which may be null, is appended. */
+  public RedlockException(String message, Throwable cause) {
     super(cause == null ? message : message + ": " + cause.getMessage(), cause);
   }
 }

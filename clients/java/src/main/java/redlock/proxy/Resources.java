@@ -8,13 +8,14 @@ import io.lettuce.core.ClientOptions;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.SocketOptions;
-import io.lettuce.core.SslOptions;
 import io.lettuce.core.TimeoutOptions;
 import io.lettuce.core.api.StatefulRedisConnection;
 import io.lettuce.core.codec.StringCodec;
 import io.lettuce.core.metrics.CommandLatencyRecorder;
 import io.lettuce.core.protocol.ProtocolVersion;
 import io.lettuce.core.resource.ClientResources;
+import io.lettuce.core.resource.EpollProvider;
+import io.lettuce.core.resource.KqueueProvider;
 import io.lettuce.core.resource.SocketAddressResolver;
 import io.netty.util.HashedWheelTimer;
 import io.netty.util.Timeout;
@@ -25,16 +26,18 @@ import java.net.InetSocketAddress;
 import java.net.SocketAddress;
 import java.util.Collections;
 import java.util.IdentityHashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
-import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.atomic.AtomicInteger;
 
 /**
- * A client's daemon threads, and its instance of Lettuce. They are reference-counted, so that a
+ * A client's daemon threads, and its instances of Lettuce. They are reference-counted, so that a
  * lock can still be released after its client has been closed.
  */
 final class Resources {
@@ -45,9 +48,10 @@ final class Resources {
 
   private static final long TICK_MS = 20;
 
-  /** Runs the application's callbacks, which must not delay renewals. Its thread ends when idle. */
+  /** Runs the application's callbacks, which must delay neither renewals nor each other. */
   final Executor callbacks =
-      new ThreadPoolExecutor(0, 1, 1, SECONDS, new LinkedBlockingQueue<>(), daemon("callback"));
+      new ThreadPoolExecutor(
+          0, Integer.MAX_VALUE, 1, SECONDS, new SynchronousQueue<>(), daemon("callback"));
 
   /** Runs each lookup of a name on a thread of its own. */
   final Executor lookups = task -> daemon("lookup").newThread(task).start();
@@ -56,22 +60,29 @@ final class Resources {
   private final Timer timer = new HashedWheelTimer(daemon("timer"), TICK_MS, MILLISECONDS);
 
   private final AtomicInteger references = new AtomicInteger(1);
-  private final RedisClient lettuce;
+  private final List<RedisClient> clients = new CopyOnWriteArrayList<>();
   /** The address for each URI that is being dialed. A URI must keep its name, for TLS. */
   private final Map<RedisURI, InetAddress> pinned =
       Collections.synchronizedMap(new IdentityHashMap<>());
 
-  Resources(SslOptions tls) {
-    lettuce =
-        RedisClient.create(
-            ClientResources.builder()
-                .ioThreadPoolSize(POOL_THREADS)
-                .computationThreadPoolSize(POOL_THREADS)
-                .commandLatencyRecorder(CommandLatencyRecorder.disabled())
-                .threadFactoryProvider(Resources::daemon)
-                .timer(timer)
-                .socketAddressResolver(new PinningResolver())
-                .build());
+  private final ClientResources shared =
+      ClientResources.builder()
+          .ioThreadPoolSize(POOL_THREADS)
+          .computationThreadPoolSize(POOL_THREADS)
+          .commandLatencyRecorder(CommandLatencyRecorder.disabled())
+          .threadFactoryProvider(Resources::daemon)
+          .timer(timer)
+          .socketAddressResolver(new PinningResolver())
+          .build();
+
+  /** Each endpoint needs its own instance, which has the options for TLS. They share threads. */
+  RedisClient newLettuce(Endpoint endpoint) {
+    boolean needsJdkSocket =
+        endpoint.uri().getSocket() != null
+            && !EpollProvider.isAvailable()
+            && !KqueueProvider.isAvailable();
+    RedisClient lettuce = needsJdkSocket ? UnixSocketClient.on(shared) : RedisClient.create(shared);
+    clients.add(lettuce);
 
     // HELLO and PING would be relayed, and locks must not depend on the upstream.
     lettuce.setOptions(
@@ -81,21 +92,21 @@ final class Resources {
             .autoReconnect(false)
             .timeoutOptions(TimeoutOptions.builder().timeoutCommands(false).build())
             .socketOptions(SocketOptions.builder().tcpNoDelay(true).keepAlive(true).build())
-            .sslOptions(tls)
+            .sslOptions(endpoint.tls())
             .build());
+    return lettuce;
   }
 
   /** If there is an {@code address}, it replaces Lettuce's own, and the URI must be a new one. */
   CompletableFuture<StatefulRedisConnection<String, String>> connect(
-      RedisURI uri, InetAddress address) {
+      RedisClient lettuce, RedisURI uri, InetAddress address) {
     if (address != null) {
       pinned.put(uri, address);
     }
     // Lettuce may block while it loads classes or resolves a name.
     return CompletableFuture.completedFuture(uri)
         .thenComposeAsync(
-            target -> lettuce.connectAsync(StringCodec.UTF8, target),
-            lettuce.getResources().eventExecutorGroup())
+            target -> lettuce.connectAsync(StringCodec.UTF8, target), shared.eventExecutorGroup())
         .whenComplete((connection, error) -> pinned.remove(uri));
   }
 
@@ -124,10 +135,10 @@ final class Resources {
 
   private void shutDown() {
     try {
-      lettuce.shutdown();
+      clients.forEach(RedisClient::shutdown);
     } finally {
       timer.stop();
-      lettuce.getResources().shutdown();
+      shared.shutdown();
     }
   }
 

@@ -66,11 +66,19 @@ public final class Term implements AutoCloseable {
   }
 
   /**
-   * Adds a callback that runs once if the lock ends before it is closed, or already has. The
-   * callbacks of a client share one thread, which renewals do not need.
+   * Adds a callback that runs once if the lock ends before it is closed, or already has. Each
+   * callback runs on a thread that neither renewals nor other callbacks need, so it may block.
    */
   public void onLost(Consumer<? super LockLostException> callback) {
     lease.onLost(Objects.requireNonNull(callback));
+  }
+
+  /**
+   * Renews the lock only while {@code thread} is alive. If that ends without closing the term, the
+   * lock expires within its ttl, as after a crash.
+   */
+  public void renewWhileAlive(Thread thread) {
+    lease.renewWhileAlive(Objects.requireNonNull(thread));
   }
 
   /**
@@ -94,17 +102,20 @@ public final class Term implements AutoCloseable {
       return;
     }
 
-    boolean wasHeld = isHeld();
-    Future<Void> done = wasHeld && nanos > 0 ? lease.leaveFor(nanos) : lease.release();
-    Time.awaitUninterruptibly(done, Proxies.TIMEOUT_NANOS);
-    if (!wasHeld) {
+    // The caller must learn of a loss immediately, since a successor may be about to start.
+    if (!isHeld()) {
+      lease.release();
       throw lease.loss();
     }
+
+    Future<Void> done = nanos > 0 ? lease.leaveFor(nanos) : lease.release();
+    Time.awaitUninterruptibly(done, Proxies.TIMEOUT_NANOS);
   }
 
   /**
    * Releases the lock, even if the thread is interrupted. If no proxy answers within 2 s, the
-   * release goes on in the background. A second call does nothing.
+   * release goes on in the background. For a lock that has ended, it does not wait at all. A second
+   * call does nothing.
    *
    * @throws LockLostException if the lock had ended early
    */
