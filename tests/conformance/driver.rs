@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{env, io};
 
-use redlock_proxy_client::{Client, Lock};
+use redlock_proxy_client::{Client, Lock, Observer, Term};
 use tokio::runtime::Runtime;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -15,6 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let runtime = Runtime::new()?;
     let locks = Client::new(env::var("PROXIES")?.split(','))?;
     let mut triggers = HashMap::new();
+    let mut validity_queries: HashMap<String, Arc<Notify>> = HashMap::new();
 
     for line in io::stdin().lines() {
         let line = line?;
@@ -33,14 +35,28 @@ fn main() -> Result<(), Box<dyn Error>> {
                     triggered
                 });
                 let patience = Duration::from_millis(patience.parse()?);
-                runtime.spawn(Job { name: name.to_owned(), patience, cancelled, given }.run(locks.clone(), lock));
+                let queries =
+                    (mode == "watch").then(|| Arc::clone(validity_queries.entry(name.to_owned()).or_default()));
+                let job = Job { name: name.to_owned(), patience, cancelled, given, queries };
+                runtime.spawn(job.run(locks.clone(), lock));
             }
+            ["validity", name] => validity_queries.get(name).ok_or("no such job")?.notify_one(),
+            ["observe", name, key] => _ = runtime.spawn(observe(name.to_owned(), locks.observe(key))),
             ["leader", name, key] => println!("{name} {:?}", runtime.block_on(locks.leader(key))),
-            ["count", name] => println!("{name} {}", runtime.metrics().num_alive_tasks()),
+            ["count", name] => println!("{name} {}", runtime.metrics().num_alive_tasks() + locks.task_count()),
             _ => _ = triggers.remove(&line).ok_or("no such job")?.send(()),
         }
     }
     Ok(())
+}
+
+async fn observe(name: String, mut observer: Observer) {
+    loop {
+        match observer.changed().await {
+            Ok(leader) => println!("{name} {}", leader.as_deref().unwrap_or("none")),
+            Err(error) => return println!("{name} failed {error}"),
+        }
+    }
 }
 
 struct Job {
@@ -48,6 +64,8 @@ struct Job {
     patience: Duration,
     cancelled: oneshot::Receiver<()>,
     given: oneshot::Receiver<()>,
+    /// The queries for its validity, in the mode `watch`.
+    queries: Option<Arc<Notify>>,
 }
 
 impl Job {
@@ -66,8 +84,24 @@ impl Job {
         println!("{} held", self.name);
         tokio::select! {
             _ = &mut self.given => {}
-            _ = term.lost() => {}
+            () = watch(&self.name, &term, self.queries.as_deref()) => {}
         }
         Ok(term.release().await?)
     }
+}
+
+/// Without `queries`, returns when the term is lost. With them, reports the loss and answers them for ever.
+async fn watch(name: &str, term: &Term, queries: Option<&Notify>) {
+    let Some(queries) = queries else { return drop(term.lost().await) };
+    let report_loss = async {
+        term.lost().await;
+        println!("{name} lost");
+    };
+    let answer = async {
+        loop {
+            queries.notified().await;
+            println!("{name} {}", term.validity().as_millis());
+        }
+    };
+    tokio::join!(report_loss, answer);
 }

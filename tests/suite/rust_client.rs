@@ -2,6 +2,9 @@
 //!
 //! tests/conformance covers renewals under faults.
 
+mod guest;
+mod project;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +17,8 @@ use redlock_proxy_client::{Client, Error, Lock, Term};
 use support::{
     Authority, Direction, Fault, Fleet, Kind, Proxy, Relay, TIMEOUT, Value, eventually, free_port, unique_key,
 };
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::common::{HEAVY, Rig, SharedRig, patient, start};
@@ -98,6 +103,38 @@ async fn followers_see_each_leader() -> Result<(), Error> {
 }
 
 #[tokio::test]
+async fn an_observer_reports_each_change_once_through_an_outage() -> Result<(), Error> {
+    let (proxy, key) = (&rig().await.proxy, unique_key("rust"));
+    let relay = Relay::start(proxy.address());
+    let [direct, relayed] = [proxy.address(), relay.address()].map(|address| client([address]));
+    let mut observer = relayed.observe(&key);
+    assert_eq!(observer.changed().await?, None);
+    let term = direct.campaign(lasting(&key), "alice").await?;
+    assert_eq!(observer.changed().await?.as_deref(), Some("alice"));
+
+    relay.refuse();
+    relay.cut();
+    let outage = async {
+        // A read gives up after 2 s, so the observer's first one has failed before the last of these.
+        for _ in 0..2 {
+            assert!(matches!(relayed.leader(&key).await, Err(Error::Unavailable(_))));
+        }
+        let received = relay.bytes(Direction::ToClient);
+        relay.accept();
+        eventually(async || relay.bytes(Direction::ToClient) > received, "a read of the same leader").await;
+    };
+    tokio::select! {
+        change = observer.changed() => panic!("the outage has caused {change:?}"),
+        () = outage => term.release().await?,
+    }
+    assert_eq!(observer.changed().await?, None);
+
+    let denied = client([format!(":wrong@{}", proxy.address())]).observe(&key).changed().await;
+    assert!(matches!(denied, Err(Error::Denied(_))), "{denied:?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_bad_request_is_not_retried() {
     let locks = client([rig().await.proxy.address()]);
     for lock in [
@@ -114,9 +151,47 @@ async fn a_bad_request_is_not_retried() {
     }
     assert!(matches!(locks.campaign(lasting("a"), &"x".repeat(184)).await, Err(Error::Invalid(_))));
 
-    for urls in [&[][..], &["localhost:6379"], &["redis://:secret@localhost:port"]] {
+    for urls in [
+        &[][..],
+        &["localhost"],
+        &["secret@localhost:6379"],
+        &["redis://:secret@localhost:port"],
+        &["rediss://:secret@localhost:6379/?ca_file=/no/such/file"],
+        &["rediss://:secret@localhost:6379/?ca_file=/dev/null"],
+        &["rediss://:secret@localhost:6379/?cert_file=/dev/null"],
+    ] {
         assert!(matches!(Client::new(urls), Err(Error::Invalid(text)) if !text.contains("secret")), "{urls:?}");
     }
+}
+
+#[tokio::test]
+async fn each_form_of_address_in_the_manual_is_accepted() -> Result<(), Error> {
+    let (authority, tls_port, mutual_port) = (Authority::new(), free_port(), free_port());
+    let (own, user) = (authority.issue("proxy", &["127.0.0.1", "proxy.example"]), authority.issue("a+b", &["user"]));
+    let (ca_file, socket) = (authority.ca_file(), authority.folder().join("socket").display().to_string());
+    let files = format!("cert_file={}&key_file={}", own.cert_file, own.key_file);
+    let options = patient(rig().await.fleet.addresses())
+        .argument(format!("--listen=rediss://127.0.0.1:{tls_port}/?{files}"))
+        .argument(format!("--listen=rediss://127.0.0.1:{mutual_port}/?{files}&client_ca_file={ca_file}"))
+        .argument(format!("--listen=unix:{socket}"));
+    let proxy = start(options).await;
+
+    let identity = format!("cert_file={}&key_file={}", user.cert_file, user.key_file);
+    for address in [
+        proxy.address(),
+        format!(" localhost:{}", proxy.port()),
+        format!("redis://{}/0", proxy.address()),
+        format!("unix:{socket}"),
+        format!("unix://{socket}"),
+        format!("rediss://127.0.0.1:{tls_port}/?ca_file={ca_file}"),
+        format!("rediss://localhost:{tls_port}?ca_file={ca_file}&server_name=proxy.example"),
+        format!("rediss://127.0.0.1:{mutual_port}/?ca_file={ca_file}&{identity}"),
+    ] {
+        let term = Client::new([&address])?.acquire(lasting(&unique_key("rust"))).await.expect(&address);
+        term.release().await?;
+    }
+    assert!(format!("{:?}", Client::new(["[::1]:7000"])?).contains("::1"));
+    Ok(())
 }
 
 #[tokio::test]
@@ -179,14 +254,18 @@ async fn a_repeated_release_reports_no_broken_lock() -> Result<(), Error> {
 }
 
 #[tokio::test]
-async fn a_blocked_runtime_ends_the_term_for_good() -> Result<(), Error> {
-    let locks = client([rig().await.proxy.address()]);
-    let term = locks.acquire(Lock::new(unique_key("rust")).ttl(Duration::from_secs(1))).await?;
-    std::thread::sleep(term.validity());
+async fn the_news_of_a_loss_waits_for_no_release() -> Result<(), Error> {
+    let (proxy, key) = (&rig().await.proxy, unique_key("rust"));
+    let relay = Relay::start(proxy.address());
+    let term = client([relay.address()]).acquire(lasting(&key).ttl(Duration::from_secs(2))).await?;
 
+    relay.set_both(Fault::BlackHole);
+    while !term.validity().is_zero() {
+        std::thread::sleep(term.validity());
+    }
     assert!(matches!(term.lost().now_or_never(), Some(Error::Lost(_))));
     tokio::task::yield_now().await;
-    assert!(matches!(term.release().await, Err(Error::Lost(_))));
+    assert!(matches!(term.release().now_or_never(), Some(Err(Error::Lost(_)))));
     Ok(())
 }
 
@@ -197,14 +276,12 @@ async fn a_dropped_term_is_released_before_its_runtime_shuts_down() -> Result<()
     let clone = locks.clone();
     let program = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let kept = runtime.block_on(clone.acquire(lasting(&unique_key("rust"))))?;
         drop(runtime.block_on(clone.acquire(dropped))?);
         runtime.block_on(clone.flush());
-        Ok(kept)
+        Ok(())
     };
 
-    let kept = tokio::task::spawn_blocking(program).await.expect("it does not panic")?;
-    assert!(matches!(kept.check(), Err(Error::Lost(_))));
+    tokio::task::spawn_blocking(program).await.expect("it does not panic")?;
     locks.acquire(lasting(&key)).await?.release().await
 }
 
@@ -244,11 +321,46 @@ async fn a_wait_ends_while_the_proxy_is_silent_and_leaves_no_lock() -> Result<()
 }
 
 #[tokio::test]
-async fn a_request_that_does_not_wait_gets_past_a_silent_proxy() -> Result<(), Error> {
-    let (proxy, key) = (&rig().await.proxy, unique_key("rust"));
+async fn a_short_wait_or_none_gets_past_a_silent_proxy() -> Result<(), Error> {
+    let proxy = &rig().await.proxy;
     let relay = Relay::start(proxy.address());
     relay.set(Direction::ToClient, Fault::BlackHole);
-    client([relay.address(), proxy.address()]).acquire(lasting(&key).wait(Duration::ZERO)).await?.release().await
+    for wait in [Duration::ZERO, Duration::from_millis(1)] {
+        let lock = lasting(&unique_key("rust")).wait(wait);
+        client([relay.address(), proxy.address()]).acquire(lock).await?.release().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn one_try_gets_past_a_silent_site() -> Result<(), Error> {
+    let (proxy, key) = (&rig().await.proxy, unique_key("rust"));
+    let site = [(); 2].map(|()| Relay::start(proxy.address()));
+    for relay in &site {
+        relay.set_both(Fault::BlackHole);
+    }
+    let locks = client([site[0].address(), site[1].address(), proxy.address()]);
+    locks.acquire(lasting(&key).wait(Duration::ZERO)).await?.release().await
+}
+
+#[tokio::test]
+async fn one_try_ends_although_a_proxy_drains_for_ever() -> Result<(), Box<dyn std::error::Error>> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let locks = client([listener.local_addr()?.to_string()]);
+    let drain = async {
+        while let Ok((mut socket, _)) = listener.accept().await {
+            while let Ok(1..) = socket.read(&mut [0; 1024]).await {
+                let _ = socket.write_all(b"-ERR the proxy is shutting down\r\n").await;
+            }
+        }
+    };
+
+    let outcome = tokio::select! {
+        outcome = timeout(TIMEOUT, locks.acquire(Lock::new("job").wait(Duration::ZERO))) => outcome?,
+        () = drain => panic!("the listener has failed"),
+    };
+    assert!(matches!(&outcome, Err(Error::Unavailable(text)) if text.contains("shutting down")), "{outcome:?}");
+    Ok(())
 }
 
 #[tokio::test]

@@ -4,13 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::ClientConfig;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::connection::Endpoint;
 use crate::pool::{Pool, TIMEOUT};
 use crate::protocol::MIN_TTL;
+use crate::tls::TlsSource;
 use crate::{Error, Lock, Term, task};
 
 /// The last replies may take this long after the end of a wait.
@@ -20,8 +19,8 @@ pub(crate) const LABEL_END: char = '#';
 
 /// A client of the proxies of one set.
 ///
-/// Clones are cheap, and share the connections. Those are opened on demand, and closed when the last clone and the
-/// last lock are gone.
+/// Clones are cheap, and share one thread and the connections. Those start on demand, and end when the last clone and
+/// the last lock are gone. Any number of runtimes may use a client.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,
@@ -35,23 +34,25 @@ pub struct Client {
 pub(crate) type Cleanup = watch::Receiver<()>;
 
 impl Client {
-    /// Creates a client for the proxies with these URLs: `redis://[[user]:password@]host:port`, the same with
-    /// `rediss://`, or `unix:///path`.
+    /// Creates a client for the proxies with these addresses: `host:port`, `redis://[[user]:password@]host:port`, the
+    /// same with `rediss://`, or `unix:/path`.
     ///
-    /// TLS trusts the system's certificates, or those in the file that `SSL_CERT_FILE` names.
+    /// TLS trusts the system's certificates, or those in the file that `SSL_CERT_FILE` names. A `rediss://` URL may have
+    /// the parameters `ca_file`, `server_name`, `cert_file` and `key_file`. The files are read once, here.
     pub fn new(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, Error> {
-        Self::build(urls, None)
+        Self::build(urls, TlsSource::default())
     }
 
-    /// Like [`new`](Self::new), with a configuration for the `rediss://` URLs, such as one with a client certificate.
-    pub fn with_tls(urls: impl IntoIterator<Item = impl AsRef<str>>, tls: Arc<ClientConfig>) -> Result<Self, Error> {
-        Self::build(urls, Some(tls))
-    }
-
-    fn build(
+    /// Like [`new`](Self::new), with a configuration for the `rediss://` URLs, which overrides their parameters.
+    #[cfg(feature = "tls")]
+    pub fn with_tls(
         urls: impl IntoIterator<Item = impl AsRef<str>>,
-        mut tls: Option<Arc<ClientConfig>>,
+        tls: Arc<rustls::ClientConfig>,
     ) -> Result<Self, Error> {
+        Self::build(urls, TlsSource::with_config(tls))
+    }
+
+    fn build(urls: impl IntoIterator<Item = impl AsRef<str>>, mut tls: TlsSource) -> Result<Self, Error> {
         let endpoints = urls.into_iter().map(|url| Endpoint::parse(url.as_ref().trim(), &mut tls));
         Ok(Self {
             pool: Arc::new(Pool::new(endpoints.collect::<Result<_, _>>()?)?),
@@ -67,10 +68,6 @@ impl Client {
     /// # Cancel safety
     ///
     /// Dropping the future leaves the queue, and releases a grant that was on its way.
-    ///
-    /// # Panics
-    ///
-    /// Panics outside a tokio runtime that has its I/O and time drivers.
     pub async fn acquire(&self, lock: Lock) -> Result<Term, Error> {
         self.acquire_as(lock, Arc::clone(&self.owner_prefix)).await
     }
@@ -80,9 +77,11 @@ impl Client {
             return Err(Error::Invalid(format!("the ttl is {:?}, and must be at least {MIN_TTL:?}", lock.ttl)));
         }
 
-        let limit = lock.wait.saturating_add(OVERTIME);
-        let (task, outcome) = task::spawn(self, lock, owner_prefix);
-        match timeout(limit, outcome).await {
+        // One try ends with its attempts, which have timeouts of their own.
+        let limit = if lock.wait.is_zero() { Duration::MAX } else { lock.wait.saturating_add(OVERTIME) };
+        let runtime = self.pool.runtime.get_or_start()?;
+        let (task, outcome) = task::spawn(runtime, self, lock, owner_prefix);
+        match runtime.timeout(limit, outcome).await {
             Ok(Ok(outcome)) => Ok(Term::new(task, outcome?)),
             Ok(Err(_)) => Err(Error::Unavailable(task::STOPPED.to_owned())),
             Err(_) => Err(self.last_error().unwrap_or_else(|| Error::Unavailable(task::SILENCE.to_owned()))),
@@ -96,11 +95,19 @@ impl Client {
         self.pool.last_error().map(Error::Unavailable)
     }
 
-    /// Waits for up to 2 s until dropped terms and cancelled requests have released their locks.
+    /// Waits for up to 2 s until dropped or lost terms, and cancelled requests, have released their locks.
     ///
-    /// Call it before the runtime shuts down, or those locks stay blocked until they expire.
+    /// Call it before the program exits, or those locks stay blocked until they expire.
     pub async fn flush(&self) {
-        let _ = timeout(TIMEOUT, self.cleanups.closed()).await;
+        if let Some(runtime) = self.pool.runtime.get() {
+            let _ = runtime.timeout(TIMEOUT, self.cleanups.closed()).await;
+        }
+    }
+
+    /// Returns the number of tasks on the client's thread, for tests that look for leaks.
+    #[doc(hidden)]
+    pub fn task_count(&self) -> usize {
+        self.pool.runtime.get().map_or(0, |runtime| runtime.handle.metrics().num_alive_tasks())
     }
 
     pub(crate) fn begin_cleanup(&self) -> Cleanup {

@@ -3,25 +3,25 @@
 //! The `redis` crate encodes and multiplexes, but does not dial. Running its driver ourselves shows when an idle
 //! connection has closed. A request on it would be in doubt, and would cost a waiter its place in the queue.
 
+use std::collections::HashMap;
 use std::fmt::Display;
 use std::io;
-use std::sync::Arc;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, ConnectionAddr, ConnectionInfo, RedisConnectionInfo, Value};
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time;
-use tokio_rustls::TlsConnector;
 
 use crate::Error;
+use crate::descriptors::Spare;
 use crate::protocol::RequestError;
+use crate::tls::{Tls, TlsSource};
 
 /// The maximum number of requests in flight on a connection. Further ones wait in the client, where neither their
 /// timeout nor their `WITHIN` is running yet.
@@ -32,36 +32,38 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 /// How to reach one proxy. It has no `Debug`, since it may contain a password.
 pub(crate) struct Endpoint {
     info: ConnectionInfo,
-    tls: Option<TlsConnector>,
+    tls: Option<Tls>,
 }
 
 impl Endpoint {
-    /// Parses `url`. If it needs TLS and `tls` is empty, fills that with the default configuration.
-    pub(crate) fn parse(url: &str, tls: &mut Option<Arc<ClientConfig>>) -> Result<Self, Error> {
-        let invalid = |reason: &dyn Display| {
-            Error::Invalid(format!("a proxy's URL is redis[s]://[[user]:password@]host:port or unix:///path: {reason}"))
-        };
+    pub(crate) fn parse(address: &str, source: &mut TlsSource) -> Result<Self, Error> {
+        const FORMS: &str = "host:port, redis[s]://[[user]:password@]host:port or unix:/path";
+        let invalid = |reason: &dyn Display| Error::Invalid(format!("a proxy's address is {FORMS}: {reason}"));
 
-        let plain = url.strip_prefix("rediss://").map(|rest| format!("redis://{rest}"));
-        let info: ConnectionInfo = plain.as_deref().unwrap_or(url).parse().map_err(|error| invalid(&error))?;
+        // The `redis` crate accepts `rediss://` only with its own TLS.
+        let after_tls_scheme = address.strip_prefix("rediss://");
+        let url = match after_tls_scheme {
+            Some(rest) => format!("redis://{rest}"),
+            None if is_host_and_port(address) => format!("redis://{address}"),
+            None => address.to_owned(),
+        };
+        let info: ConnectionInfo = url.parse().map_err(|error| invalid(&error))?;
         if !matches!(info.addr(), ConnectionAddr::Tcp(..) | ConnectionAddr::Unix(_)) {
             return Err(invalid(&"the scheme is not supported"));
         }
 
-        if plain.is_some() && tls.is_none() {
-            *tls = Some(Arc::new(system_trust()?));
-        }
-        Ok(Self { info, tls: plain.and(tls.clone()).map(TlsConnector::from) })
+        let tls = after_tls_scheme.map(|_| source.tls_for(&parameters(&url))).transpose()?;
+        Ok(Self { info, tls })
     }
 
     pub(crate) fn address(&self) -> &ConnectionAddr {
         self.info.addr()
     }
 
-    /// Connects and authenticates.
-    pub(crate) async fn connect(&self, timeout: Duration) -> Result<Connection, RequestError> {
+    /// Connects and authenticates. The socket takes the place of `spare`.
+    pub(crate) async fn connect(&self, timeout: Duration, spare: Option<Spare>) -> Result<Connection, RequestError> {
         let unsent = |reason: &dyn Display| RequestError::Unsent(format!("{}: {reason}", self.address()));
-        let connection = match time::timeout(timeout, self.dial()).await {
+        let connection = match time::timeout(timeout, self.dial(spare)).await {
             Ok(dialed) => dialed.map_err(|error| unsent(&error))?,
             Err(_) => return Err(unsent(&format_args!("no connection within {timeout:?}"))),
         };
@@ -77,20 +79,24 @@ impl Endpoint {
         }
     }
 
-    async fn dial(&self) -> io::Result<Connection> {
+    async fn dial(&self, spare: Option<Spare>) -> io::Result<Connection> {
         let (host, port) = match self.address() {
             ConnectionAddr::Tcp(host, port) => (host, *port),
             #[cfg(unix)]
-            ConnectionAddr::Unix(path) => return self.multiplex(tokio::net::UnixStream::connect(path).await?).await,
+            ConnectionAddr::Unix(path) => {
+                drop(spare);
+                return self.multiplex(tokio::net::UnixStream::connect(path).await?).await;
+            }
             _ => return Err(io::ErrorKind::Unsupported.into()),
         };
-        let socket = TcpStream::connect((host.as_str(), port)).await?;
+        let addresses: Vec<SocketAddr> = lookup_host((host.as_str(), port)).await?.collect();
+        drop(spare);
+        let socket = TcpStream::connect(&*addresses).await?;
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
 
         let Some(tls) = &self.tls else { return self.multiplex(socket).await };
-        let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
-        self.multiplex(tls.connect(name, socket).await?).await
+        self.multiplex(tls.connect(host, socket).await?).await
     }
 
     async fn multiplex(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> io::Result<Connection> {
@@ -108,21 +114,17 @@ impl Endpoint {
     }
 }
 
-/// Returns a configuration that trusts the system's certificates, or those in `SSL_CERT_FILE`.
-fn system_trust() -> Result<ClientConfig, Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        return Err(Error::Invalid("rediss:// needs CA certificates: install them, or set SSL_CERT_FILE".to_owned()));
-    }
+fn is_host_and_port(address: &str) -> bool {
+    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    has_port && !address.contains(['/', '@', '?', '#'])
+}
 
-    // The default provider panics in a program that has two.
-    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but so does the proxy")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions");
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+fn parameters(url: &str) -> HashMap<String, String> {
+    let Some(url) = redis::parse_redis_url(url) else { return HashMap::new() };
+    // Only in a form does a plus sign stand for a space.
+    let mut literal = url.clone();
+    literal.set_query(url.query().map(|query| query.replace('+', "%2B")).as_deref());
+    literal.query_pairs().into_owned().collect()
 }
 
 /// A pipelined connection. Dropping it closes the socket, which cancels its requests at the proxy.
@@ -142,6 +144,10 @@ impl Connection {
     /// Waits for a slot in the window, and only then encodes the command and starts the timeout.
     pub(crate) async fn send(&self, encode: impl FnOnce() -> Cmd, timeout: Duration) -> Result<Value, RequestError> {
         let Self { address, .. } = self;
+
+        // Tasks that other threads have woken run only when no local one is ready. Without this, the driver would run
+        // between any two of them, and write each request by itself.
+        tokio::task::yield_now().await;
         let Ok(_slot) = self.window.acquire().await else {
             return Err(RequestError::Unsent(format!("{address}: an earlier request has got no reply")));
         };

@@ -18,25 +18,37 @@
 //! # }
 //! ```
 //!
-//! Each request has a task, which acquires, renews and releases its lock. A program that blocks all of the runtime's
-//! workers for longer than the validity therefore loses its locks.
+//! Each request has a task, which acquires, renews and releases its lock. The tasks run on a thread of the client's own,
+//! so a lock is kept even while the caller's runtime is blocked.
 //!
-//! Failed requests are retried through each proxy in turn, and logged with [`tracing`].
+//! Failed requests are retried through each proxy in turn. They are logged with [`tracing`], or on standard error in a
+//! program without a global subscriber.
+//!
+//! # Features
+//!
+//! - `tls`: `rediss://`, with the provider that the program has selected for rustls.
+//! - `ring` (default): `rediss://`, with ring. Disable it in a program that uses rustls with another provider.
 
 mod client;
 mod connection;
+mod descriptors;
 mod election;
 mod error;
 mod lock;
 mod pool;
 #[doc(hidden)]
 pub mod protocol;
+mod runtime;
 mod task;
 mod term;
+#[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
+mod tls;
 
+#[cfg(feature = "tls")]
 pub use rustls;
 
 pub use self::client::Client;
+pub use self::election::Observer;
 pub use self::error::Error;
 pub use self::lock::Lock;
 pub use self::term::Term;

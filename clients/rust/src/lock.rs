@@ -44,9 +44,10 @@ impl Lock {
         Self { ttl, ..self }
     }
 
-    /// Limits the wait. [`Duration::ZERO`] gives up if the lock is taken.
+    /// Limits the wait. The request ends within 2 s of the limit, even if no proxy answers.
     ///
-    /// The request ends within 2 s of the limit, even if no proxy answers.
+    /// [`Duration::ZERO`] means one try, which gives up if the lock is taken. It has no deadline: each proxy gets 2 s to
+    /// connect and 2 s to answer, and then the first one gets another 9 s for each.
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait, ..self }
     }

@@ -6,11 +6,15 @@
 //! The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
 //! in flight, a command *bypasses* its lane, on a connection of its own too.
 //!
+//! Neither takes one of the process's last file descriptors. Without one, a bypass uses its lane, and a waiter polls.
+//!
 //! The address may be a balancer's, where a new connection reaches another proxy. So a lane replaces a connection to a
 //! proxy that drains. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection
 //! decides which of the two stays. If the whole set is down, the previous one may be the only one that can be had.
 
 use std::collections::HashMap;
+use std::fmt::Display;
+use std::io::{self, Write as _};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,10 +22,13 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 use tokio::sync::OnceCell;
 use tokio::task::JoinHandle;
+use tracing::subscriber::NoSubscriber;
 
-use crate::Error;
 use crate::connection::{Connection, Endpoint};
+use crate::descriptors::Spare;
 use crate::protocol::{Call, Command, Moment, RequestError, Rotation, Session, Transport};
+use crate::runtime::LazyRuntime;
+use crate::{Error, Lock};
 
 /// After this time, a proxy counts as silent.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,9 +43,13 @@ const MAX_BYPASSES: usize = 100;
 const BYPASS_PAUSE: Duration = Duration::from_secs(5);
 /// The minimum time between a lane's trials. If the whole set is down, every connection is refused.
 const TRIAL_PAUSE: Duration = Duration::from_secs(1);
+/// How often a waiter tries the lock while it has no connection to wait on.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pool {
+    /// It is here because every task that must complete refers to the pool.
+    pub(crate) runtime: LazyRuntime,
     proxies: Vec<Proxy>,
     health: Mutex<Health>,
 }
@@ -56,7 +67,7 @@ impl Pool {
             return Err(Error::Invalid("a client needs the URL of at least one proxy".to_owned()));
         };
         let proxies = endpoints.into_iter().map(Proxy::new).collect();
-        Ok(Self { proxies, health: Mutex::new(Health { rotation, last_error: None }) })
+        Ok(Self { runtime: LazyRuntime::default(), proxies, health: Mutex::new(Health { rotation, last_error: None }) })
     }
 
     pub(crate) fn session(self: &Arc<Self>) -> Session<Arc<Self>> {
@@ -73,10 +84,10 @@ impl Pool {
 
     /// Records a transient error. New sessions avoid the proxy, since a short wait may end before it has tried all.
     pub(crate) fn on_failure(&self, proxy: usize, error: &RequestError) {
+        self.proxies[proxy].log(error);
         lock(&self.health).last_error = Some(error.to_string());
         self.pass_over(proxy);
 
-        self.proxies[proxy].log(error);
         if error.is_draining() || error.is_cut_off() {
             self.proxies[proxy].purge();
         }
@@ -144,7 +155,7 @@ impl Proxy {
         match command {
             Command::Lock { wait: Duration::ZERO, .. } => self.send_in(&self.taking, command, encode, timeout).await,
             // Boxing the rare path keeps the task of every lock small.
-            Command::Lock { .. } => Box::pin(self.send_alone(encode, timeout)).await,
+            Command::Lock { lock, owner, wait } => Box::pin(self.wait_for(lock, owner, wait, timeout)).await,
             Command::Extend { .. } if call.awaits_late_votes => {
                 self.send_in(&self.retrying, command, encode, timeout).await
             }
@@ -175,25 +186,41 @@ impl Proxy {
         let claim = Claim::new(&lane.claims, command);
         if claim.is_bypass {
             match Box::pin(self.own_connection(timeout.min(TIMEOUT))).await {
-                Ok(connection) => return Box::pin(self.send_on(connection, encode, timeout)).await,
+                Ok(Some(connection)) => return Box::pin(self.send_on(connection, encode, timeout)).await,
                 // The lane's connection may still work, as while the name server is down.
-                Err(_) => lock(&lane.claims).paused_until = Some(Moment::now().after(BYPASS_PAUSE)),
+                Ok(None) | Err(_) => lock(&lane.claims).paused_until = Some(Moment::now().after(BYPASS_PAUSE)),
             }
         }
         lane.send(&self.endpoint, encode, timeout).await
     }
 
-    /// Sends a request on a connection of its own. Cancelling it closes that, and so leaves the queue.
-    async fn send_alone(&self, encode: impl FnOnce() -> Cmd, timeout: Duration) -> Result<Value, RequestError> {
-        self.send_on(self.own_connection(timeout).await?, encode, timeout).await
+    /// Waits on a connection of its own. Cancelling the request closes that, and so leaves the queue.
+    async fn wait_for(
+        &self,
+        lock: &Lock,
+        owner: &str,
+        wait: Duration,
+        timeout: Duration,
+    ) -> Result<Value, RequestError> {
+        if let Some(connection) = self.own_connection(timeout).await? {
+            return self.send_on(connection, || Command::Lock { lock, owner, wait }.encode(), timeout).await;
+        }
+
+        self.log(&"too few file descriptors are left to wait in the queue: raise `ulimit -n`");
+        tokio::time::sleep(wait.min(POLL_INTERVAL)).await;
+        let poll = Command::Lock { lock, owner, wait: Duration::ZERO };
+        self.send_in(&self.taking, poll, || poll.encode(), timeout).await
     }
 
-    async fn own_connection(&self, timeout: Duration) -> Result<Connection, RequestError> {
+    /// Returns `None` if the process has no file descriptor to spare.
+    async fn own_connection(&self, timeout: Duration) -> Result<Option<Connection>, RequestError> {
         let idle = std::iter::from_fn(|| lock(&self.idle).pop()).find(Connection::is_usable);
-        match idle {
-            Some(connection) => Ok(connection),
-            None => self.endpoint.connect(timeout).await,
+        if idle.is_some() {
+            return Ok(idle);
         }
+
+        let Some(spare) = Spare::take() else { return Ok(None) };
+        self.endpoint.connect(timeout, Some(spare)).await.map(Some)
     }
 
     async fn send_on(
@@ -231,9 +258,17 @@ impl Proxy {
         }
     }
 
-    fn log(&self, error: &RequestError) {
-        if is_due(&self.next_log, LOG_INTERVAL) {
-            tracing::warn!(proxy = %self.endpoint.address(), %error, "a request has failed, and is retried");
+    fn log(&self, error: &dyn Display) {
+        const MESSAGE: &str = "a request has failed, and is retried";
+
+        if !is_due(&self.next_log, LOG_INTERVAL) {
+            return;
+        }
+        tracing::warn!(proxy = %self.endpoint.address(), %error, "{MESSAGE}");
+
+        // A wait without a limit would otherwise hang silently, as on a wrong address or certificate.
+        if tracing::dispatcher::get_default(tracing::Dispatch::is::<NoSubscriber>) {
+            let _ = writeln!(io::stderr(), "redlock-proxy-client: {MESSAGE}: {error}");
         }
     }
 }
@@ -276,7 +311,7 @@ impl Lane {
             dials.replace_failed();
             (Arc::clone(&dials.current), if dials.is_on_trial() { timeout.min(TIMEOUT) } else { timeout })
         };
-        let reply = match dial.get_or_init(|| Box::pin(endpoint.connect(connect_timeout))).await {
+        let reply = match dial.get_or_init(|| Box::pin(endpoint.connect(connect_timeout, None))).await {
             Ok(connection) => connection.send(encode, timeout).await,
             Err(error) => Err(error.clone()),
         };

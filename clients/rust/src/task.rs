@@ -16,9 +16,10 @@ use self::short_waits::ShortWaits;
 use crate::client::Cleanup;
 use crate::pool::{Pool, TIMEOUT};
 use crate::protocol::{Acquisition, Command, Event, HeldLock, JobTimes, Moment, Owners};
+use crate::runtime::Runtime;
 use crate::{Client, Error, Lock};
 
-pub(crate) const STOPPED: &str = "the lock's task has stopped, as when its runtime shuts down";
+pub(crate) const STOPPED: &str = "the client's task has panicked";
 pub(crate) const SILENCE: &str = "no proxy has answered in time";
 
 type Outcome = Result<Granted, Error>;
@@ -48,11 +49,16 @@ impl Validity {
     }
 }
 
-pub(crate) fn spawn(client: &Client, lock: Lock, owner_prefix: Arc<str>) -> (Handle, oneshot::Receiver<Outcome>) {
+pub(crate) fn spawn(
+    runtime: &Runtime,
+    client: &Client,
+    lock: Lock,
+    owner_prefix: Arc<str>,
+) -> (Handle, oneshot::Receiver<Outcome>) {
     let (dismiss, signal) = oneshot::channel();
     let (report, outcome) = oneshot::channel();
     let task = Task { client: client.clone(), lock, dismissal: Dismissal { signal, cleanup: None } };
-    let task = tokio::spawn(task.run(owner_prefix, report));
+    let task = runtime.handle.spawn(task.run(owner_prefix, report));
     (Handle { client: client.clone(), dismiss: Some(dismiss), task }, outcome)
 }
 
@@ -63,11 +69,14 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// Dismisses the task, and waits for its release.
+    /// Dismisses the task, and waits for up to [`TIMEOUT`] for its release.
     pub(crate) async fn finish(mut self) -> Result<(), Error> {
         self.dismiss();
-        // The lock of a task that has stopped expires.
-        (&mut self.task).await.unwrap_or(Ok(()))
+        match self.client.pool.runtime.get_or_start()?.timeout(TIMEOUT, &mut self.task).await {
+            Ok(Ok(released)) => released,
+            // The release goes on in the background, or the lock expires.
+            Ok(Err(_)) | Err(_) => Ok(()),
+        }
     }
 
     fn dismiss(&mut self) {

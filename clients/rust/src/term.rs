@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::Error;
-use crate::pool::TIMEOUT;
 use crate::task::{self, Granted};
 
 /// Timers stop while the machine is suspended, so [`Term::lost`] also reads the clock this often.
@@ -53,7 +52,12 @@ impl Term {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime that has its time driver.
     pub async fn lost(&self) -> Error {
+        // The timer is the caller's, so that even a stalled thread of the client cannot delay the news.
         let mut changes = self.granted.validity.clone();
         loop {
             match self.remaining() {
@@ -65,15 +69,15 @@ impl Term {
 
     /// Releases the lock. Fails only if it had ended early, with [`Error::Lost`] or [`Error::Broken`].
     ///
-    /// If no proxy answers within 2 s, the release goes on in the background until the lock has expired.
+    /// A loss that is already known is returned immediately. Then, or if no proxy answers within 2 s, the release goes on
+    /// in the background until the lock has expired.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future is like dropping the term.
     pub async fn release(self) -> Result<(), Error> {
-        let was_held = self.check();
-        let released = timeout(TIMEOUT, self.task.finish()).await;
-        was_held.and(released.unwrap_or(Ok(())))
+        self.check()?;
+        self.task.finish().await
     }
 
     fn remaining(&self) -> Result<Duration, Error> {

@@ -20,6 +20,8 @@ const LONGEST_SHARED_WAIT: Duration = Duration::from_secs(1);
 /// A proxy may need this long to settle a race, or to count late votes.
 const LONGEST_DECISION: Duration = Duration::from_secs(5);
 const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
+/// For how long after the end of a wait a balancer may still choose a proxy that is shutting down.
+const LONGEST_DRAIN: Duration = Duration::from_secs(5);
 const MAX_TIMEOUT_DOUBLINGS: usize = 3;
 const DISMISSED: &str = "the request was cancelled";
 
@@ -84,7 +86,8 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
         let is_cancellable = !wait.is_zero() && !self.lock.is_shared;
         // A silent proxy is left in time for another to have the second half of the overtime.
         let until_failover = self.deadline.after(OVERTIME / 2).remaining();
-        let may_fail_over = session.proxies.count() > 1 && !until_failover.is_zero();
+        let has_deadline = !self.lock.wait.is_zero();
+        let may_fail_over = has_deadline && session.proxies.count() > 1 && !until_failover.is_zero();
 
         tokio::select! {
             biased;
@@ -110,13 +113,14 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
             return Err(error.permanent().unwrap_or_else(|| Error::Invalid(error.to_string())));
         }
 
+        // A refusal by a proxy that is shutting down is routine, and does not use up the attempts.
+        let is_routine = error.is_draining() && !self.deadline.after(LONGEST_DRAIN).has_passed();
         // Even after the deadline, the first proxy gets a second attempt, in case its connection was stale.
-        let is_retry_owed = session.proxies.cycles() == 0 || error.is_draining();
+        let is_retry_owed = session.proxies.cycles() == 0 || is_routine;
         let shortest = if is_retry_owed { FIRST_BACKOFF } else { Duration::ZERO };
         session.fail_over(error, self.deadline.remaining().clamp(shortest, LONGEST_BACKOFF)).await?;
 
-        // A refusal by a proxy that is shutting down is routine, and does not use up the attempts.
-        if error.is_draining() && session.proxies.cycles() > 0 {
+        if is_routine && session.proxies.cycles() > 0 {
             session.proxies.stay();
         }
         Ok(())
