@@ -78,18 +78,25 @@ func (c *Client) acquire(ctx context.Context, lock Lock, label string) (*grant, 
 		}
 		a.freeOrphanLater()
 	})
-	deadline := time.NewTimer(time.Until(a.giveUp.Add(overtime)))
-	defer deadline.Stop()
+	var deadline <-chan time.Time
+	if a.hasDeadline() {
+		timer := time.NewTimer(time.Until(a.giveUp.Add(overtime)))
+		defer timer.Stop()
+		deadline = timer.C
+	}
 	select {
 	case it := <-outcomes:
 		return it.grant, it.err
-	case <-deadline.C:
+	case <-deadline:
 		c.passOver(a.first)
 		return nil, bare(*cmp.Or(a.lastError.Load(), &errSilent))
 	case <-waiting.Done():
 		return nil, withCause(cmp.Or(ctx.Err(), context.Cause(waiting)), a.lastError.Load())
 	}
 }
+
+// hasDeadline is false for NoWait too: that is one try, which takes as long as its attempts do.
+func (a *acquisition) hasDeadline() bool { return a.lock.Wait > 0 }
 
 // attempts returns neither a grant nor an error if ctx has ended.
 func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
@@ -98,7 +105,7 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 	if a.lock.Shared {
 		longest = min(longest, longestSharedWait)
 	}
-	// A refusal by a proxy that is shutting down is routine, and does not use up the attempts.
+	// A refusal by a proxy that is shutting down is routine. Until the overtime ends, it uses up no attempt.
 	drains := 0
 	for slice := time.Duration(0); ctx.Err() == nil; {
 		var granted *grant
@@ -122,7 +129,7 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 			a.lastError.Store(nil)
 		default:
 			a.lastError.Store(&err)
-			if a.failures++; isDraining(err) {
+			if a.failures++; isDraining(err) && left > -overtime {
 				drains++
 			}
 			faults := a.failures - drains
@@ -135,7 +142,7 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 				// The next reply may take a whole wait, and the lock's holder is the reason for that.
 				a.lastError.Store(nil)
 			}
-			isUrgent := moves || left <= -overtime/2
+			isUrgent := moves || a.hasDeadline() && left <= -overtime/2
 			if !isUrgent || len(a.client.proxies) == 1 {
 				a.client.pause(ctx, max(faults-1, 0))
 			}
@@ -152,7 +159,7 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 func (a *acquisition) attempt(ctx context.Context, wait time.Duration) (*grant, error) {
 	send := a.send
 	isLastAttempt := a.failures > 0 && time.Until(a.giveUp) <= 0
-	if len(a.client.proxies) > 1 && a.lock.Wait != 0 && !isLastAttempt {
+	if len(a.client.proxies) > 1 && a.hasDeadline() && !isLastAttempt {
 		send = a.sendUntilFailover
 	}
 

@@ -36,11 +36,11 @@ type Client struct {
 	cleanups map[chan struct{}]bool
 }
 
-// New returns a client for the proxies with these go-redis URLs.
+// New returns a client for the proxies with these addresses, as in REDLOCK_PROXY_URL, or go-redis URLs.
 func New(urls ...string) (*Client, error) {
 	var all []*redis.Options
 	for _, url := range urls {
-		options, err := redis.ParseURL(url)
+		options, err := parseAddress(url)
 		if err != nil {
 			return nil, err
 		}

@@ -173,14 +173,63 @@ func TestAWaitThatHasMovedEndsWithTheBareError(t *testing.T) {
 			}
 		}
 	}
+	client := redlock.NewWithOptions(mockProxy(serve))
+	defer client.Close()
+	expectBare(t, client.Hold(ctx, redlock.Lock{Keys: []string{"go:moved"}}, nothing), context.Canceled)
+}
+
+// The first renewal fails, and the second gets its null while the third is in flight.
+func TestALossIsReportedWhileALaterRenewalIsInFlight(t *testing.T) {
+	t.Parallel()
+	var renewals atomic.Int32
+	hasThird := make(chan struct{})
+	serve := func(socket net.Conn) {
+		for buffer := make([]byte, 4096); ; {
+			switch count, err := socket.Read(buffer); {
+			case err != nil:
+				return
+			case bytes.Contains(buffer[:count], []byte("RLOCK")):
+				socket.Write([]byte("*2\r\n$5\r\ntoken\r\n:20000\r\n"))
+			case !bytes.Contains(buffer[:count], []byte("REXTEND")):
+				socket.Write([]byte("-ERR unknown command\r\n"))
+			default:
+				switch renewals.Add(1) {
+				case 1:
+					socket.Write([]byte("-NOQUORUM busy\r\n"))
+				case 2:
+					<-hasThird
+					socket.Write([]byte("$-1\r\n"))
+				case 3:
+					close(hasThird)
+				}
+			}
+		}
+	}
+	client := redlock.NewWithOptions(mockProxy(serve), mockProxy(serve))
+	defer client.Close()
+	lock := redlock.Lock{Keys: []string{"go:news"}, TTL: 40 * time.Second}
+	term, err := client.Acquire(context.Background(), lock)
+	expect(t, err, nil)
+
+	done := term.Done()
+	<-hasThird
+	// An attempt is awaited for a tenth of the ttl.
+	select {
+	case <-done:
+		expectBare(t, context.Cause(term), redlock.ErrLost)
+	case <-time.After(lock.TTL / 12):
+		t.Error("the loss waits for the third renewal")
+	}
+}
+
+// mockProxy returns the options for a proxy whose connections serve answers.
+func mockProxy(serve func(net.Conn)) *redis.Options {
 	dial := func(context.Context, string, string) (net.Conn, error) {
 		near, far := net.Pipe()
 		go serve(far)
 		return near, nil
 	}
-	client := redlock.NewWithOptions(&redis.Options{Dialer: dial, DisableIdentity: true})
-	defer client.Close()
-	expectBare(t, client.Hold(ctx, redlock.Lock{Keys: []string{"go:moved"}}, nothing), context.Canceled)
+	return &redis.Options{Dialer: dial, DisableIdentity: true}
 }
 
 // faulty starts tests/conformance/faulty.py. It returns its URL, and a function that lets the replies pass.
@@ -217,11 +266,11 @@ func TestAWaitEndsWhileTheProxyIsSilentAndLeavesNoLock(t *testing.T) {
 	expectFree(t, client, "go:silent")
 }
 
-func TestACallThatDoesNotWaitGetsPastASilentProxy(t *testing.T) {
+func TestAShortWaitGetsPastASilentProxy(t *testing.T) {
 	client := connect(t)
 	for _, shared := range []bool{false, true} {
 		url, resume := faulty(t, "hold", "RLOCK")
-		lock := redlock.Lock{Keys: []string{"go:past"}, TTL: time.Minute, Wait: redlock.NoWait, Shared: shared}
+		lock := redlock.Lock{Keys: []string{"go:past"}, TTL: time.Minute, Wait: time.Millisecond, Shared: shared}
 		term, err := connectTo(t, url, os.Getenv("PROXIES")).Acquire(context.Background(), lock)
 		expect(t, err, nil)
 		resume()
@@ -234,9 +283,20 @@ func TestTheNextCallGetsPastTwoSilentProxies(t *testing.T) {
 	t.Parallel()
 	url, _ := faulty(t, "hold", "")
 	client := connectTo(t, url, url, os.Getenv("PROXIES"))
-	lock := redlock.Lock{Keys: []string{"go:third"}, Wait: redlock.NoWait, Shared: true}
+	lock := redlock.Lock{Keys: []string{"go:third"}, Wait: time.Millisecond, Shared: true}
 	expect(t, client.Hold(context.Background(), lock, nothing), os.ErrDeadlineExceeded)
 	expect(t, client.Hold(context.Background(), lock, nothing), nil)
+}
+
+func TestOneTryEndsAlthoughEveryProxyDrains(t *testing.T) {
+	t.Parallel()
+	url, _ := faulty(t, "drain", "RLOCK")
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	err := connectTo(t, url).Hold(ctx, redlock.Lock{Keys: []string{"go:drained"}, Wait: redlock.NoWait}, nothing)
+	if ctx.Err() != nil || !strings.Contains(fmt.Sprint(err), "shutting down") {
+		t.Errorf("got %v", err)
+	}
 }
 
 func TestReadersShareAConnectionIfNoOtherCanBeOpened(t *testing.T) {
@@ -271,6 +331,34 @@ func TestABrokenLockIsReported(t *testing.T) {
 		log.SetOutput(os.Stderr)
 		if err != nil || !term.Broken() || !strings.Contains(output.String(), keys[0]) {
 			t.Errorf("error: %v, broken: %v, log: %q", err, term.Broken(), output.String())
+		}
+	}
+}
+
+func TestTheOtherKeysOfALostLockAreReleased(t *testing.T) {
+	client, ctx := connect(t), context.Background()
+	options, err := redis.ParseURL(os.Getenv("PROXIES"))
+	expect(t, err, nil)
+	operator := redis.NewClient(options)
+	defer operator.Close()
+	both := redlock.Lock{Keys: []string{"go:rest:a", "go:rest:b"}, TTL: 15 * time.Second}
+	expect(t, client.Hold(ctx, both, func(term *redlock.Term) error {
+		expect(t, operator.Do(ctx, "RLOCK", both.Keys[0], 60_000, "OWNER", term.Owner, "WAIT", 2_000).Err(), nil)
+		<-term.Done()
+		return nil
+	}), redlock.ErrLost)
+	expect(t, client.Hold(ctx, redlock.Lock{Keys: both.Keys[1:], Wait: 5 * time.Second}, nothing), nil)
+}
+
+func TestABadAddressIsExplained(t *testing.T) {
+	for address, sign := range map[string]string{
+		"":                                      "scheme",
+		"rediss://localhost/?ca_file=/missing":  "cannot read ca_file",
+		"rediss://localhost/?key_file=/missing": "both cert_file and key_file",
+		"rediss://localhost/?ca_file=/dev/null": "no certificate",
+	} {
+		if _, err := redlock.New(address); !strings.Contains(fmt.Sprint(err), sign) {
+			t.Errorf("%q: got %v", address, err)
 		}
 	}
 }

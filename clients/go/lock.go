@@ -17,7 +17,7 @@ var (
 	ErrLost = errors.New("redlock: the lock has ended")
 )
 
-// NoWait, as [Lock.Wait], gives up if the lock is taken.
+// NoWait, as [Lock.Wait], gives up if the lock is taken. It is one try, which only the context cuts short.
 const NoWait time.Duration = -1
 
 // A Lock describes what [Client.Hold] and [Client.Acquire] take.

@@ -53,6 +53,9 @@ func (t *Term) Err() error { t.left(); return t.Context.Err() }
 // lock to clean up.
 func (t *Term) Held() bool { return t.left() > 0 }
 
+// Validity returns how long the lock is valid without a further renewal, or 0 if it has ended.
+func (t *Term) Validity() time.Duration { return t.left() }
+
 // Broken reports whether a renewal or the release has found the lock gone before the end of its validity.
 func (t *Term) Broken() bool { return t.isBroken.Load() }
 
@@ -68,12 +71,17 @@ func (t *Term) Release() (err error) {
 	t.stopRenewing()
 	t.cancel(ErrLost)
 	t.setUntil(time.Time{})
-	// While no proxy answers, the release goes on in the background.
+
+	// The release goes on in the background if the caller has a loss to learn of, or while no proxy answers.
+	released := t.client.background(func() { t.giveBack(until) })
+	if err != nil {
+		return err
+	}
 	select {
-	case <-t.client.background(func() { t.giveBack(until) }):
+	case <-released:
 	case <-time.After(timeout):
 	}
-	return err
+	return nil
 }
 
 // giveBack releases a lock whose validity ends at until.
@@ -160,6 +168,8 @@ func (t *Term) extend(ctx context.Context, index int, isQuick bool) {
 		// The lock has expired or was broken, which ErrLost alone reports.
 		t.lastError.Store(nil)
 		t.setUntil(time.Time{})
+		// keep may be waiting for the reply to a later attempt.
+		t.cancel(ErrLost)
 	default:
 		if t.setUntil(sent.Add(milliseconds(reply))); t.Held() {
 			t.lastError.Store(nil)

@@ -2,6 +2,7 @@
 'use strict';
 const { setMaxListeners } = require('node:events');
 const { setTimeout: sleep } = require('node:timers/promises');
+const { parseAddress } = require('./address.js');
 const { Line, Unsent } = require('./line.js');
 
 /** @typedef {import('./line.js').Words} Words */
@@ -236,10 +237,11 @@ class Proxy {
   #loggedAt = -Infinity;
 
   /**
-   * @param {string} url
-   * @param {import('ioredis').RedisOptions} options
+   * @param {string} address
+   * @param {import('ioredis').RedisOptions} commonOptions
    */
-  constructor(url, options) {
+  constructor(address, commonOptions) {
+    const { url, options } = parseAddress(address, commonOptions);
     // The credentials and the query must not reach the log.
     this.name = url.replace(/^.*(@|:\/\/)|\?.*$/g, '');
     this.newLine = () => new Line(url, options);

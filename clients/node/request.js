@@ -37,6 +37,7 @@ class Request {
     this.label = label;
     this.ttl = Number(ttl);
     this.giveUp = now() + wait;
+    this.waits = wait > 0;
     this.isShared = Boolean(shared);
     this.signal = signal;
     this.reentrant = reentrant;
@@ -92,8 +93,10 @@ class Acquisition {
   /** @type {unknown} */
   #lastError;
   #failures = 0;
-  /** The failures at a proxy that was shutting down. They are routine, and do not use up the attempts. */
+  /** The failures at a proxy that was shutting down. Until the overtime ends, they use up no attempts. */
   #drains = 0;
+  #overtimeEnd;
+  /** A request that does not wait has none: it is one try, which takes as long as its attempts do. */
   #deadline;
   #first;
   #owner;
@@ -107,7 +110,8 @@ class Acquisition {
   constructor(proxies, request) {
     this.#proxies = proxies;
     this.#request = request;
-    this.#deadline = Math.max(request.giveUp, now()) + OVERTIME;
+    this.#overtimeEnd = Math.max(request.giveUp, now()) + OVERTIME;
+    this.#deadline = request.waits ? this.#overtimeEnd : Infinity;
     this.#first = proxies.current;
     this.#owner = this.#newOwner();
   }
@@ -172,7 +176,7 @@ class Acquisition {
         [queues, this.#lastError] = [true, undefined];
       } catch (error) {
         this.#lastError = error;
-        if (isDraining(error)) this.#drains++;
+        if (isDraining(error) && now() < this.#overtimeEnd) this.#drains++;
         const faults = ++this.#failures - this.#drains;
         const isOver = faults > this.#proxies.count && now() >= giveUp;
         if (isOver || !isTransient(error)) throw error;

@@ -50,6 +50,10 @@ class Term {
     this.#schedule();
   }
 
+  get validity() {
+    return this.#isHeld() ? Math.max(0, this.#until - now()) : 0;
+  }
+
   /** Rejects if the lock had ended early. */
   async release() {
     const wasLost = !this.#released && !this.#isHeld();
@@ -57,12 +61,17 @@ class Term {
     if (wasLost) throw this.signal.reason;
   }
 
-  /** While no proxy answers, the release goes on in the background. */
+  /** The release goes on in the background while no proxy answers, or if the caller has a loss to learn of. */
   end() {
-    if (this.#isHeld()) this.#lastError = undefined;
+    const wasHeld = this.#isHeld();
+    if (wasHeld) this.#lastError = undefined;
     const until = this.#until;
     this.#lose('it was released');
-    return (this.#released ??= within(this.#proxies.cleanUp(this.#giveBack(until)), TIMEOUT));
+    if (!this.#released) {
+      const givingBack = this.#proxies.cleanUp(this.#giveBack(until));
+      this.#released = wasHeld ? within(givingBack, TIMEOUT) : Promise.resolve();
+    }
+    return this.#released;
   }
 
   /** @param {number} until The end of the lock's validity. */

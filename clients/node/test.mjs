@@ -244,19 +244,24 @@ test('a wait ends while the proxy is silent, and leaves no lock', async (context
   await assertFree('js:silent');
 });
 
-test('a call that does not wait gets past a silent proxy', async (context) => {
+test('a short wait gets past a silent proxy', async (context) => {
   for (const shared of [false, true]) {
     const { client, resume } = await faulty(context, 'hold', 'RLOCK', (url) => [url, process.env.PROXIES]);
-    await client.lock('js:past', resume, { ttl: 60_000, wait: 0, shared });
+    await client.lock('js:past', resume, { ttl: 60_000, wait: 1, shared });
     await assertFree('js:past');
   }
 });
 
 test('the next call gets past two silent proxies', async (context) => {
   const { client } = await faulty(context, 'hold', '', (url) => [url, url, process.env.PROXIES]);
-  const take = () => client.lock('js:third', () => {}, { wait: 0, shared: true });
+  const take = () => client.lock('js:third', () => {}, { wait: 1, shared: true });
   await assert.rejects(take(), /no reply/);
   await take();
+});
+
+test('one try ends although every proxy drains', async (context) => {
+  const { client } = await faulty(context, 'drain', 'RLOCK');
+  await assert.rejects(client.acquire('js:drained', { wait: 0, signal: AbortSignal.timeout(60_000) }), /shutting down/);
 });
 
 test('readers share a connection if no other can be opened', async (context) => {
@@ -269,7 +274,7 @@ test('readers share a connection if no other can be opened', async (context) => 
 test('neither a blocked event loop nor an extreme wait passes for a silent proxy', async (context) => {
   const client = new Client([process.env.PROXIES]);
   context.after(() => client.close());
-  const taking = [0, -5_000, 2 ** 40].map((wait) => client.acquire(`js:blocked:${wait}`, { wait }));
+  const taking = [0, 1, -5_000, 2 ** 40].map((wait) => client.acquire(`js:blocked:${wait}`, { wait }));
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3_500);
   for (const lock of await Promise.all(taking)) await lock.release();
 });
@@ -289,6 +294,15 @@ test('a broken lock is reported', async (context) => {
   const lock = await one.acquire('js:broken:renewed', { ttl: 6_000 });
   await Promise.all([once(lock.signal, 'abort'), takeOver('js:broken:renewed', lock)]);
   assert.equal(lock.broken, true);
+});
+
+test('the other keys of a lost lock are released', async (context) => {
+  const operator = new Redis(process.env.PROXIES, { protocol: 2, enableReadyCheck: false });
+  context.after(() => operator.disconnect());
+  const work = ({ signal, owner }) =>
+    Promise.all([once(signal, 'abort'), operator.call('RLOCK', 'js:rest:a', 60_000, 'OWNER', owner, 'WAIT', 2_000)]);
+  await assert.rejects(one.lock(['js:rest:a', 'js:rest:b'], work, { ttl: 15_000 }), LockLostError);
+  await other.lock('js:rest:b', () => {}, { wait: 5_000 });
 });
 
 test('an ordinary or repeated release reports no broken lock', async (context) => {

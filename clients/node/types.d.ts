@@ -11,7 +11,7 @@ export type ClientOptions = RedisOptions & Pick<LockOptions, 'reentrant'>;
 export interface LockOptions {
   /** Milliseconds for which the lock outlives a crashed holder. The default is 30,000. */
   ttl?: number;
-  /** Milliseconds to wait for the lock. A silent proxy adds up to 2 s. The default is no limit. */
+  /** Milliseconds to wait for the lock. A silent proxy adds up to 2 s. 0 is one try, without a deadline. The default is no limit. */
   wait?: number;
   fence?: boolean;
   shared?: boolean;
@@ -32,6 +32,8 @@ export interface Lock {
   readonly owner: string;
   /** Whether a renewal or the release has found the lock gone before the end of its validity. */
   readonly broken?: boolean;
+  /** Milliseconds for which the lock is valid without a further renewal, or 0 if it has ended. Only a stub may lack it. */
+  readonly validity?: number;
 }
 
 export interface FencedLock extends Lock {
@@ -45,7 +47,7 @@ export interface Releasable {
 
 export type Work<T, L = Lock> = (lock: L) => T | Promise<T>;
 
-/** The proxies of one set. */
+/** The proxies of one set, given as in `REDLOCK_PROXY_URL` or as ioredis URLs. */
 export class Client {
   constructor(urls?: string[], options?: ClientOptions);
   /** Runs `work` under a lock on all `keys`. Rejects with a LockLostError if the lock ends first. */

@@ -5,10 +5,12 @@ import contextlib
 import contextvars
 import gc
 import itertools
+import logging
 import os
 import subprocess
 import sys
 import textwrap
+import threading
 import tracemalloc
 import unittest
 import uuid
@@ -269,18 +271,40 @@ class Locks(unittest.IsolatedAsyncioTestCase):
             longer.cancel()
         self.assert_free("py:silent")
 
-    def test_a_call_that_does_not_wait_gets_past_a_silent_proxy(self) -> None:
+    def test_a_short_wait_gets_past_a_silent_proxy(self) -> None:
         for shared in False, True:
             url, resume = self.faulty("hold", "RLOCK")
-            with self.client(url, os.environ["PROXIES"]).lock("py:past", ttl=60, wait=0, shared=shared):
+            with self.client(url, os.environ["PROXIES"]).lock("py:past", ttl=60, wait=0.001, shared=shared):
                 resume()
             self.assert_free("py:past")
 
     def test_the_next_call_gets_past_two_silent_proxies(self) -> None:
         url, _ = self.faulty("hold", "")
-        lock = self.client(url, url, os.environ["PROXIES"]).lock("py:third", wait=0, shared=True)
+        lock = self.client(url, url, os.environ["PROXIES"]).lock("py:third", wait=0.001, shared=True)
         self.assertRaises(redis.TimeoutError, lock.acquire)
         lock.acquire().release()
+
+    async def test_one_try_ends_although_every_proxy_drains(self) -> None:
+        url, _ = self.faulty("drain", "RLOCK")
+        with self.assertRaisesRegex(ResponseError, "shutting down"):
+            await asyncio.wait_for(self.client(url).lock("py:drained", wait=0).acquire_async(), 60)
+
+    async def test_a_blocked_log_handler_delays_no_news_of_a_loss(self) -> None:
+        def block(_: logging.LogRecord) -> bool:
+            is_blocked.set()
+            resumed.wait(30)
+            is_blocked.clear()
+            return False
+
+        is_blocked, resumed = threading.Event(), threading.Event()
+        url, _ = self.faulty("drop", "EXTEND")
+        term = await self.client(url).lock("py:logged", ttl=4).acquire_async()
+        self.enterContext(mock.patch.object(logging.getLogger("redlock_proxy"), "filters", [block]))
+        self.addCleanup(resumed.set)
+        for news in asyncio.as_completed([term.lost(), asyncio.to_thread(term.wait_lost)]):
+            await news
+        self.assertRaises(Lost, term.release)
+        self.assertTrue(is_blocked.is_set())
 
     async def test_readers_share_a_connection_if_no_other_can_be_opened(self) -> None:
         url, _ = self.faulty("refuse", "UNLOCK")
@@ -303,6 +327,13 @@ class Locks(unittest.IsolatedAsyncioTestCase):
         term = self.one.lock("py:broken:renewed", ttl=6).acquire()
         self.take_over("py:broken:renewed", term)
         self.assertTrue(term.wait_lost() and term.broken)
+
+    def test_the_other_keys_of_a_lost_lock_are_released(self) -> None:
+        term = self.one.lock("py:rest:a", "py:rest:b", ttl=15).acquire()
+        self.take_over("py:rest:a", term)
+        term.wait_lost()
+        self.assertRaises(Lost, term.release)
+        self.other.lock("py:rest:b", wait=5).acquire().release()
 
     def test_an_ordinary_or_repeated_release_reports_no_broken_lock(self) -> None:
         url, _ = self.faulty("drop", "UNLOCK")
@@ -388,6 +419,22 @@ class Processes(unittest.TestCase):
             import freezegun
             with freezegun.freeze_time("2020-01-01"), locks.lock("py:frozen", ttl=4) as term:
                 assert not term.wait_lost(4)
+            print("done")
+        """)
+
+    def test_a_lock_ends_while_a_mac_sleeps(self) -> None:
+        # The clocks of macOS, as in its clock_gettime(3). `time.monotonic` stops during sleep.
+        self.run_program("""
+            import contextlib, threading, time
+            sys.platform, slept, read = "darwin", 0, time.clock_gettime
+            del time.CLOCK_BOOTTIME
+            counts_sleep = time.CLOCK_MONOTONIC, time.CLOCK_MONOTONIC_RAW
+            time.clock_gettime = lambda clock: read(clock) + slept * (clock in counts_sleep)
+            term = locks.lock("py:mac", ttl=60).acquire()
+            threading.Timer(0.2, globals().update, [{"slept": 60}]).start()
+            assert term.wait_lost(10) and term.validity == 0
+            with contextlib.suppress(Lost):
+                term.release()
             print("done")
         """)
 

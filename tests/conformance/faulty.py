@@ -3,6 +3,7 @@
 `faulty.py hold WORD` holds all replies back from the first request that contains WORD, until a line of input.
 `faulty.py drop WORD` closes the connection in place of that request's reply.
 `faulty.py refuse WORD` refuses new connections from that request on, and delays replies so that requests overlap.
+`faulty.py drain WORD` answers each request that contains WORD as a proxy does that is shutting down.
 """
 
 import asyncio
@@ -26,6 +27,9 @@ async def relay(requests: asyncio.StreamReader, client: asyncio.StreamWriter) ->
         nonlocal drops_reply
         with contextlib.closing(proxy):
             while request := await requests.read(65536):
+                if WORD.encode() in request and FAULT == "drain":
+                    client.write(b"-ERR the proxy is shutting down\r\n")
+                    continue
                 if WORD.encode() in request and not triggered.is_set():
                     triggered.set()
                     drops_reply = FAULT == "drop"

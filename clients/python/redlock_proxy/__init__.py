@@ -45,7 +45,7 @@ class _Lease:
 
 
 class Client:
-    """The proxies of one set, given as redis-py URLs. `options` go to redis-py's connections."""
+    """The proxies of one set, given as in REDLOCK_PROXY_URL or as redis-py URLs. `options` go to redis-py."""
 
     def __init__(self, *urls: str, **options: Any) -> None:
         self._urls = urls or ("redis://127.0.0.1:6379",)

@@ -13,11 +13,12 @@ from typing import Any, NamedTuple
 
 import redis
 from redis.asyncio import ConnectionPool
-from redis.asyncio.connection import AbstractConnection, parse_url
+from redis.asyncio.connection import AbstractConnection
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import AuthenticationError
 
+from ._address import parse_address
 from ._clock import now
 from ._line import Line, Unsent, Words
 from ._loop import Loop
@@ -161,7 +162,7 @@ class Lane:
 class Proxy:
     def __init__(self, url: str, options: dict[str, Any]) -> None:
         fixed = {"protocol": 2, "decode_responses": True, "retry": Retry(NoBackoff(), 0), "socket_timeout": None}
-        settings = {**options, **parse_url(url), **fixed}
+        settings = {**options, **parse_address(url), **fixed}
         self.name = settings.get("path") or f"{settings.get('host', 'localhost')}:{settings.get('port', 6379)}"
         self._factory = ConnectionPool(**settings)
         self._tls: Any = None

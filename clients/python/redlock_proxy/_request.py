@@ -101,14 +101,16 @@ class Acquisition:
         self._first = proxies.current
         self._failures = 0
         self._drains = 0
-        """The failures at a proxy that was shutting down. They are routine, and do not use up the attempts."""
+        """The failures at a proxy that was shutting down. Until the overtime ends, they use up no attempts."""
         self._give_up = math.inf
+        self._has_deadline = 0 < request.wait < math.inf
+        """A request that does not wait is one try, which takes as long as its attempts do."""
 
     async def run(self) -> Grant:
         """Raises NotAcquired or a RedisError. Leaves nothing behind if it fails or is cancelled."""
         self._give_up = now() + max(self._request.wait, 0)
         try:
-            async with asyncio.timeout_at(self._give_up + OVERTIME if self._give_up < math.inf else None):
+            async with asyncio.timeout_at(self._give_up + OVERTIME if self._has_deadline else None):
                 return await self._attempts()
         except TimeoutError:
             self._proxies.pass_over(self._first)
@@ -127,14 +129,14 @@ class Acquisition:
                 grant = await self._attempt(max(0, min(self._give_up - now(), longest)) if queues else 0)
             except RedisError as error:
                 self.last_error, self._failures = error, self._failures + 1
-                self._drains += is_draining(error)
+                self._drains += is_draining(error) and now() < self._give_up + OVERTIME
                 faults = self._failures - self._drains
                 if not is_transient(error) or (now() >= self._give_up and faults > self._proxies.count):
                     raise
                 # A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
                 moves = queues and is_draining(error)
                 queues = moves or ("NOQUORUM" in str(error) and self._has_tried_all())
-                is_urgent = moves or now() >= self._give_up + OVERTIME / 2
+                is_urgent = moves or (self._has_deadline and now() >= self._give_up + OVERTIME / 2)
                 if not is_urgent or self._proxies.count == 1:
                     await self._proxies.pause(max(faults - 1, 0))
                 continue
@@ -169,7 +171,7 @@ class Acquisition:
     def _last_failover(self) -> float | None:
         """Returns when to leave a silent proxy, so that another has the second half of the overtime."""
         is_last_attempt = self._failures > 0 and now() >= self._give_up
-        applies = self._proxies.count > 1 and self._give_up < math.inf and not is_last_attempt
+        applies = self._proxies.count > 1 and self._has_deadline and not is_last_attempt
         return self._give_up + OVERTIME / 2 if applies else None
 
     def _silence(self) -> RedisError:

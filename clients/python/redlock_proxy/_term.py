@@ -1,6 +1,7 @@
 """One term of a lock, from its request to its release."""
 
 import asyncio
+import contextlib
 import itertools
 import math
 import os
@@ -15,6 +16,8 @@ from ._threads import DONE, Outcome
 
 QUICK_RENEWAL = 0.5
 """Seconds for which a renewal may delay the others."""
+CLOCK_INTERVAL = 1.0
+"""Timers stop while the machine is suspended, so a wait for the loss reads the clock this often."""
 
 
 class Lost(Exception):
@@ -41,6 +44,7 @@ class Term:
         self._why = "its validity has run out"
         self._last_error: redis.RedisError | None = None
         self._is_released = False
+        self._awaits_release = False
         self._running: asyncio.Task[None] | None = None
         self._granted: Outcome[None] = Outcome()
         self._ended: Outcome[None] = Outcome()
@@ -51,6 +55,11 @@ class Term:
         """Whether the lock is valid now, by the clock. A forked child does not hold its parent's locks."""
         return now() < self._until and not self._is_released and not self._is_inherited
 
+    @property
+    def validity(self) -> float:
+        """The seconds for which the lock is valid without a further renewal, or 0 if it has ended."""
+        return max(self._until - now(), 0.0) if self.held else 0.0
+
     def check(self) -> None:
         """Raises Lost unless the lock is held. Call it before each step that must not run twice."""
         if not self.held:
@@ -60,14 +69,20 @@ class Term:
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Blocks until the lock ends or `timeout` seconds pass. Returns whether it has ended."""
-        if self.held:
-            self._ended.wait(math.inf if timeout is None else timeout)
-        return not self.held
+        deadline = now() + (math.inf if timeout is None else timeout)
+        # The waiter has its own timer, since a log handler of the application can block the package's loop.
+        while validity := self.validity:
+            if now() >= deadline:
+                return False
+            self._ended.wait(min(validity, CLOCK_INTERVAL, deadline - now()))
+        return True
 
     async def lost(self) -> None:
         """Waits until the lock ends."""
-        if self.held:
-            await self._ended.result_async()
+        while validity := self.validity:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(validity, CLOCK_INTERVAL)):
+                    await self._ended.result_async()
 
     def release(self) -> None:
         """Releases the lock, from any thread. Raises Lost if it had ended early. A second call does nothing."""
@@ -106,11 +121,13 @@ class Term:
         """The outcome is set once the caller may go on. A second call completes one that was interrupted."""
         if self.held:
             self._why, self._last_error = "it was released", None
+            # A lost lock is released in the background, so that the caller learns of the loss immediately.
+            self._awaits_release = True
         self._is_released = True
         if self._is_inherited or not self._proxies.call(self._stop):
             return DONE
         # The garbage collector may close a generator that holds the lock. The loop must not wait for itself.
-        return DONE if self._proxies.loop.is_current() else self._stopped
+        return self._stopped if self._awaits_release and not self._proxies.loop.is_current() else DONE
 
     # The rest runs on the package's loop.
 

@@ -1,0 +1,38 @@
+"""The addresses of REDLOCK_PROXY_URL, of which redis-py knows only some."""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import quote
+
+from redis.asyncio.connection import SSLConnection, parse_url
+
+_TLS_FILES = {"ca_file": "ssl_ca_certs", "cert_file": "ssl_certfile", "key_file": "ssl_keyfile"}
+
+
+def parse_address(address: str) -> dict[str, Any]:
+    """Returns the options of a redis-py connection. Any URL of redis-py keeps its meaning."""
+    url = address.strip()
+    if re.match(r"unix:/[^/]", url):
+        url = "unix://" + quote(url.removeprefix("unix:"))
+    elif re.fullmatch(r"[^/@]+:\d+", url):
+        url = "redis://" + url
+
+    options: dict[str, Any] = dict(parse_url(url))
+    if not url.startswith("rediss://"):
+        return options
+
+    if "server_name" in options:
+        options["connection_class"] = _NamedConnection
+    return {_TLS_FILES.get(name, name): value for name, value in options.items()}
+
+
+class _NamedConnection(SSLConnection):
+    """Expects `server_name` in the certificate, for which redis-py has no option."""
+
+    def __init__(self, server_name: str, **options: Any) -> None:
+        super().__init__(**options)
+        self._server_name = server_name
+
+    def _connection_arguments(self) -> Mapping[str, Any]:
+        return {**super()._connection_arguments(), "server_hostname": self._server_name}
