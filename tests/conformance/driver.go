@@ -3,16 +3,21 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"log"
 	"os"
 	"runtime"
 	"strings"
+	"sync"
 	"time"
 
 	"redlock-proxy.invalid/redlock"
 )
+
+// The term of each job.
+var terms sync.Map
 
 func main() {
 	locks, err := redlock.New(strings.Split(os.Getenv("PROXIES"), ",")...)
@@ -30,11 +35,25 @@ func main() {
 		case "leader":
 			leader, err := locks.Leader(context.Background(), words[2])
 			fmt.Println(words[1], leader, err)
+		case "observe":
+			go observe(locks, words[1], words[2])
+		case "validity":
+			term, _ := terms.Load(words[1])
+			fmt.Println(words[1], term.(*redlock.Term).Validity().Milliseconds())
 		case "count":
 			fmt.Println(words[1], runtime.NumGoroutine())
 		default:
 			actions[lines.Text()]()
 		}
+	}
+}
+
+func observe(locks *redlock.Client, job, key string) {
+	for leader, err := range locks.Observe(context.Background(), key) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(job, cmp.Or(leader, "none"))
 	}
 }
 
@@ -51,10 +70,15 @@ func hold(ctx context.Context, cancel func(), locks *redlock.Client, given chan 
 	limit := time.AfterFunc(patience, cancel)
 	err := locks.Hold(ctx, lock, func(term *redlock.Term) error {
 		limit.Stop()
+		terms.Store(job, term)
 		fmt.Println(job, "held")
 		select {
 		case <-given:
 		case <-term.Done():
+			if words[2] == "watch" {
+				fmt.Println(job, "lost")
+				<-given
+			}
 		}
 		return nil
 	})

@@ -5,7 +5,7 @@ import os
 import sys
 from typing import Any
 
-from redlock_proxy import Client
+from redlock_proxy import Client, Term
 
 locks = Client(*os.environ["PROXIES"].split(","))
 MODES: dict[str, dict[str, Any]] = {
@@ -13,7 +13,9 @@ MODES: dict[str, dict[str, Any]] = {
     "once": {"wait": 0},
     "shared": {"shared": True},
     "permits": {"permits": 2},
+    "watch": {},
 }
+terms: dict[str, Term] = {}
 
 
 async def hold(job: str, given: asyncio.Event, key: str, ttl: str, mode: str, patience: str) -> None:
@@ -21,14 +23,23 @@ async def hold(job: str, given: asyncio.Event, key: str, ttl: str, mode: str, pa
         lock = locks.lock(key, ttl=int(ttl) / 1000, **MODES[mode])
         async with asyncio.timeout(int(patience) / 1000) as limit, lock as term:
             limit.reschedule(None)
+            terms[job] = term
             print(job, "held", flush=True)
             ends = [asyncio.ensure_future(given.wait()), asyncio.ensure_future(term.lost())]
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             for end in ends:
                 end.cancel()
+            if mode == "watch" and not given.is_set():
+                print(job, "lost", flush=True)
+                await given.wait()
         print(job, "released", flush=True)
     except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001, since the test judges it
         print(job, "failed", repr(error), error, error.__cause__, flush=True)
+
+
+async def observe(job: str, key: str) -> None:
+    async for leader in locks.observe_async(key):
+        print(job, leader or "none", flush=True)
 
 
 async def main() -> None:
@@ -47,6 +58,10 @@ async def main() -> None:
             case ["leader", job, key]:
                 (leader,) = await asyncio.gather(locks.leader_async(key), return_exceptions=True)
                 print(job, leader, flush=True)
+            case ["observe", job, key]:
+                jobs[job] = asyncio.create_task(observe(job, key)), asyncio.Event()
+            case ["validity", job]:
+                print(job, int(terms[job].validity * 1000), flush=True)
             case ["count", job]:
                 assert locks._lease
                 print(job, len(asyncio.all_tasks()) + len(asyncio.all_tasks(locks._lease.proxies.loop)), flush=True)

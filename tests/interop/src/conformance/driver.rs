@@ -63,6 +63,11 @@ impl Driver {
         Ok(self.early.get_mut(job).expect("it was checked").remove(0))
     }
 
+    /// Returns whether the job has made a report before the last one that was returned.
+    pub(crate) fn has_report(&self, job: &str) -> bool {
+        self.early.get(job).is_some_and(|reports| !reports.is_empty())
+    }
+
     /// Fails unless the job's next report has one of `signs`.
     pub(crate) async fn expect(&mut self, job: &str, signs: &[&str]) -> Result<(), String> {
         let report = self.report(job).await?;
@@ -74,6 +79,13 @@ impl Driver {
     pub(crate) async fn tasks(&mut self) -> Result<usize, String> {
         self.say("count tasks").await;
         self.report("tasks").await?.parse().map_err(|error| format!("{error}"))
+    }
+
+    /// Returns the remaining validity of the job's lock.
+    pub(crate) async fn validity(&mut self, job: &str) -> Result<Duration, String> {
+        self.say(&format!("validity {job}")).await;
+        let report = self.report(job).await?;
+        report.parse().map(Duration::from_millis).map_err(|_| format!("{job}: {report:?} is no validity"))
     }
 
     pub(crate) fn log(&self) -> String {

@@ -1,5 +1,7 @@
 //! The scenarios for the packages alone: many locks, cancellations, releases, waits, and what errors say.
 
+mod interface;
+
 use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -37,10 +39,14 @@ pub(crate) enum Errand {
     RestartsBehindBalancer,
     CutOffBehindBalancer,
     CutOffFollower,
+    LossNews,
+    PatientTry,
+    Observation,
+    AddressForms,
     Causes,
 }
 
-pub(crate) const ERRANDS: [Errand; 11] = [
+pub(crate) const ERRANDS: [Errand; 15] = [
     Errand::ManyLocks,
     Errand::BusyKey,
     Errand::Cancellations,
@@ -51,6 +57,10 @@ pub(crate) const ERRANDS: [Errand; 11] = [
     Errand::RestartsBehindBalancer,
     Errand::CutOffBehindBalancer,
     Errand::CutOffFollower,
+    Errand::LossNews,
+    Errand::PatientTry,
+    Errand::Observation,
+    Errand::AddressForms,
     Errand::Causes,
 ];
 
@@ -83,12 +93,16 @@ pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str
         scene.release_during_restart().await,
     ];
     // These have their own proxies, and mostly wait.
-    let (order, (slow_votes, follower), (restarts, cut_off)) = tokio::join!(
+    let (order, (slow_votes, follower), (restarts, cut_off), (news, one_try)) = tokio::join!(
         scene.order_after_restarts(),
         async { (scene.slow_votes().await, scene.cut_off_follower().await) },
-        async { (scene.restarts_behind_balancer().await, scene.cut_off_behind_balancer().await) }
+        async { (scene.restarts_behind_balancer().await, scene.cut_off_behind_balancer().await) },
+        async { (scene.loss_news().await, scene.patient_try().await) }
     );
-    outcomes.extend([order, slow_votes, restarts, cut_off, follower, scene.causes().await]);
+    // A driver for each form takes CPU time, which the errands above must not lack.
+    let (observation, forms) = tokio::join!(scene.observation(), scene.address_forms());
+    outcomes.extend([order, slow_votes, restarts, cut_off, follower, news, one_try, observation, forms]);
+    outcomes.push(scene.causes().await);
 
     let cell = |(errand, outcome): (Errand, Result<(), String>)| {
         outcome.map(|()| "right").map_err(|what| format!("{errand:?}, {command}: {what}"))

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use futures_util::future::join_all;
 use support::{Authority, Fleet, Kind, Proxy, ProxyOptions, Server, TIMEOUT, free_port};
+use tokio::process::Command;
 use tokio::sync::{Barrier, Mutex};
 
 use driver::{DRIVERS, Driver};
@@ -78,6 +79,7 @@ async fn main() -> ExitCode {
     }
     test_java(&stage).await;
     test_programs(&stage).await;
+    tokio::join!(test_guests(&stage), test_fixtures(&stage));
     ExitCode::from(u8::from(!failures.is_empty()))
 }
 
@@ -137,6 +139,33 @@ async fn test_programs(stage: &Stage) {
     run_beside(stage, &stage.built.join("redlock-proxy"), &commands).await;
 }
 
+/// Runs the packages in applications that have their own Redis client, which trusts another CA.
+async fn test_guests(stage: &Stage) {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let mut options = ProxyOptions::new(fleet.addresses().into_iter().take(3)).set("upstream", fleet[3].address());
+    let authorities = ["PROXY", "SERVER"].map(|name| (name, Authority::named(name)));
+    let mut variables = String::new();
+    for (name, authority) in &authorities {
+        let (own, url) = (authority.issue("own", &["127.0.0.1"]), format!("rediss://127.0.0.1:{}", free_port()));
+        let listen = format!("{url}/?cert_file={}&key_file={}", own.cert_file, own.key_file);
+        options = options.argument("--listen").argument(listen);
+        variables = format!("{variables} {name}={url} {name}_CA='{}'", authority.ca_file());
+    }
+    let _proxy = Proxy::start(stage.built.join("redlock-proxy"), options.await_ready()).await;
+
+    for command in [r#""$HERE/.venv/bin/python" guest.py"#, "node guest.mjs", "./guest-go"] {
+        assert_succeeds(shell(stage, &format!("env {variables} {command}"))).await;
+    }
+}
+
+/// Runs the tests of docs/testing.md, which start their own proxies.
+async fn test_fixtures(stage: &Stage) {
+    let commands =
+        [r#""$HERE/.venv/bin/python" -m pytest test_report.py"#, "node --test report.test.mjs", "./report-go"];
+    let run = |command| assert_succeeds(shell(stage, &format!(r#"env PATH="$BUILT:$PATH" {command}"#)));
+    join_all(commands.map(run)).await;
+}
+
 /// Runs `commands` side by side, against one proxy.
 async fn run_beside(stage: &Stage, program: &Path, commands: &[&str]) {
     let fleet = Fleet::start(Kind::any(), 4).await;
@@ -150,10 +179,14 @@ async fn run_beside(stage: &Stage, program: &Path, commands: &[&str]) {
 async fn run_test(stage: &Stage, command: &str, proxies: &str, server: &Server) {
     let mut test = shell(stage, command);
     test.env("PROXIES", proxies).env("SERVER", format!("redis://{}", server.address()));
+    assert_succeeds(test).await;
+}
+
+async fn assert_succeeds(mut test: Command) {
     let output = test.output().await.expect("it starts");
     assert!(
         output.status.success(),
-        "{command}:\n{}",
+        "{test:?}:\n{}",
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
     );
 }
