@@ -14,7 +14,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 
 # ---- run
 # The Helm chart uses this image's bash, coreutils and `getent`.
-FROM debian:13.1-slim
+FROM debian:13.1-slim AS runtime
 LABEL org.opencontainers.image.title="redlock-proxy" \
       org.opencontainers.image.description="A Redis-protocol proxy that adds Redlock semantics: RLOCK, RUNLOCK and REXTEND over a quorum of primaries" \
       org.opencontainers.image.version="0.8.0" \
@@ -38,3 +38,20 @@ HEALTHCHECK --interval=10s --timeout=3s --start-period=5s --retries=3 \
 #   docker run redlock-proxy --listen 0.0.0.0:6379 --primary a:6379 --primary b:6379 --primary c:6379
 ENTRYPOINT ["/usr/local/bin/redlock-proxy"]
 CMD ["--config", "/etc/redlock-proxy.yaml"]
+
+# ---- dev: a proxy with throwaway servers, for tests (docs/testing.md). Build it with `--target dev`.
+FROM runtime AS dev
+USER 0:0
+# Debian removes a version from its archive when it is superseded, so a pin would break the build.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends valkey-server \
+    && rm -rf /var/lib/apt/lists/*
+USER 65532:65532
+# A CI service waits for the first check that passes.
+HEALTHCHECK --interval=1s --timeout=3s --start-period=30s --retries=3 \
+    CMD ["/usr/local/bin/redlock-proxy", "ping", "127.0.0.1:6379"]
+CMD ["dev", "--listen", "0.0.0.0:6379"]
+
+# ---- The last stage is the default target.
+FROM runtime
