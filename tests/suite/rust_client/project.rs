@@ -112,7 +112,7 @@ async fn a_project_locks_with_each_choice_of_tls() {
     assert_eq!(run().await.stdout, b"locked\nlocked\n");
 
     let project = Project::new(&readme_options()).await;
-    project.cargo("add redis@1 --no-default-features --features tls-rustls").await;
+    project.cargo("add redis@1 --no-default-features --features tokio-rustls-comp").await;
     project.cargo("add rustls@0.23 --no-default-features --features ring").await;
     project.cargo("build --features own-tls").await;
     assert_eq!(run().await.stdout, b"locked\nlocked\n");
