@@ -342,6 +342,10 @@ class Locks(unittest.IsolatedAsyncioTestCase):
                 pass
             self.assertFalse(term.broken)
 
+    def test_a_missing_certificate_is_named(self) -> None:
+        lock = self.client("rediss://127.0.0.1:0/?ca_file=/missing").lock("py:missing", wait=0)
+        self.assertRaisesRegex(ValueError, "ca_file /missing", lock.acquire)
+
     def test_a_time_in_the_place_of_a_key_warns(self) -> None:
         number: Any = 30
         with warnings.catch_warnings(record=True, action="always") as caught:

@@ -1,5 +1,6 @@
 """The addresses of REDLOCK_PROXY_URL, of which redis-py knows only some."""
 
+import os
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -22,6 +23,10 @@ def parse_address(address: str) -> dict[str, Any]:
     if not url.startswith("rediss://"):
         return options
 
+    # redis-py would report a missing file as a failed connection, which is retried.
+    for name in _TLS_FILES.keys() & options.keys():
+        if not os.access(options[name], os.R_OK):
+            raise ValueError(f"cannot read the {name} {options[name]}")
     if "server_name" in options:
         options["connection_class"] = _NamedConnection
     return {_TLS_FILES.get(name, name): value for name, value in options.items()}
