@@ -17,7 +17,7 @@ final class Certificate {
       throws GeneralSecurityException, InterruptedException, IOException {
     File store = folder.resolve("store.p12").toFile();
     String keytool =
-        "keytool -J-XX:TieredStopAtLevel=1 -genkeypair -keyalg RSA -alias own -dname CN=localhost"
+        "keytool -genkeypair -keyalg RSA -alias own -dname CN=localhost"
             + " -ext san=dns:localhost -keystore store.p12 -storepass "
             + PASSWORD;
     var command = new ProcessBuilder(keytool.split(" ")).directory(folder.toFile());

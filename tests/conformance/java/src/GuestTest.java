@@ -29,7 +29,7 @@ import redlock.proxy.RedlockException;
 import redlock.proxy.Term;
 
 /** The package with an application's own addresses, certificates, Redis client and mocks. */
-final class GuestTest {
+abstract class GuestTest {
   @TempDir private static Path folder;
   private static Rig.OwnProxy proxy;
   private static String plainPort;

@@ -27,6 +27,10 @@ final class Rig {
   private static final Executor THREADS =
       Executors.newCachedThreadPool(new DefaultThreadFactory("test", true));
 
+  static {
+    System.setProperty("redlock.proxy", System.getenv("BUILT") + "/redlock-proxy");
+  }
+
   /** Describes a lock that, if it is left behind, outlasts every wait of the tests. */
   static LockRequest lasting(String... keys) {
     return LockRequest.of(keys).ttl(PATIENCE.multipliedBy(2)).waitAtMost(PATIENCE);
@@ -56,7 +60,7 @@ final class Rig {
   record OwnProxy(Process process) implements AutoCloseable {
     static OwnProxy start(String... flags) throws IOException {
       String server = System.getenv("SERVER");
-      var command = new ProcessBuilder(System.getenv("BUILT") + "/redlock-proxy");
+      var command = new ProcessBuilder(DevProxy.PROGRAM);
       command.command().addAll(List.of("--primary=" + server, "--upstream=" + server));
       command.command().addAll(List.of("--set=new_set=at_once", "--set=node_timeout_ms=900"));
       command.command().addAll(List.of(flags));

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.parallel.ResourceAccessMode.READ;
 
 import java.lang.ref.WeakReference;
 import java.time.Duration;
@@ -22,9 +23,13 @@ import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.provider.redis.spring.RedisLockProvider;
 import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
+import org.junit.jupiter.api.ClassOrderer;
 import org.junit.jupiter.api.Nested;
+import org.junit.jupiter.api.Order;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.TestClassOrder;
 import org.junit.jupiter.api.function.Executable;
+import org.junit.jupiter.api.parallel.ResourceLock;
 import org.springframework.boot.SpringApplication;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
@@ -40,7 +45,11 @@ import redlock.proxy.shedlock.RedlockProvider;
 import redlock.proxy.spring.RedlockRegistry;
 
 /** The package in a Spring Boot application. */
+@TestClassOrder(ClassOrderer.OrderAnnotation.class)
 final class SpringTest {
+  /** Tests with short ttls share it. Those that would delay their renewals take it alone. */
+  private static final String CPU = "cpu";
+
   private static final RedlockClient rival = RedlockClient.create(Rig.PROXY);
   private static final ConfigurableApplicationContext context = start();
   private static final Tasks tasks = context.getBean(Tasks.class);
@@ -105,6 +114,7 @@ final class SpringTest {
   }
 
   /** What both providers must do. The times exceed the ttl, and the default exceeds its maximum. */
+  @ResourceLock(value = CPU, mode = READ)
   abstract static class ShedLock {
     private final String name;
     private final Instant began = Instant.now();
@@ -193,7 +203,19 @@ final class SpringTest {
     }
   }
 
+  @Nested
+  @Order(Order.DEFAULT + 1)
+  @ResourceLock(CPU)
+  final class Guest extends GuestTest {}
+
+  /** The example of docs/testing.md. */
+  @Nested
+  @Order(Order.DEFAULT + 2)
+  @ResourceLock(CPU)
+  final class Example extends ReportTest {}
+
   @Test
+  @ResourceLock(value = CPU, mode = READ)
   void registryLocksAreRenewedAndBelongToTheirThread() throws Exception {
     var registry = context.getBean(RedlockRegistry.class);
     Lock lock = registry.obtain("a");
@@ -228,6 +250,7 @@ final class SpringTest {
   }
 
   @Test
+  @ResourceLock(value = CPU, mode = READ)
   void theLockOfAnEndedThreadExpires() throws Exception {
     Lock lock = context.getBean(RedlockRegistry.class).obtain("ended");
     var thread = new Thread(lock::lock);
@@ -240,6 +263,7 @@ final class SpringTest {
   }
 
   @Test
+  @ResourceLock(value = CPU, mode = READ)
   void nestedTriesDoNotSucceedWithinTheirWaitOfTheLoss() throws Exception {
     var client = RedlockClient.create(Rig.PROXY);
     Lock lock = new RedlockRegistry(client, "registry", Rig.SHORT_TTL).obtain("heartbeat");
@@ -262,6 +286,7 @@ final class SpringTest {
   }
 
   @Test
+  @ResourceLock(value = CPU, mode = READ)
   void theLeaderIsRevokedBeforeItsSuccessorIsGranted() throws Exception {
     var events = new LinkedBlockingQueue<String>();
     // A lock outlasts its validity by 1.6 s: less than a release's timeout, but ample for a thread.
@@ -285,6 +310,7 @@ final class SpringTest {
 
   @Test
   @SuppressWarnings("unchecked") // The interface is generic since Spring Integration 7.
+  @ResourceLock(value = CPU, mode = READ)
   void theLeaderInitiatorLeadsUntilItsLockIsLost() throws Exception {
     var client = RedlockClient.create(Rig.PROXY);
     var registry = new RedlockRegistry(client, "registry", Rig.SHORT_TTL);
