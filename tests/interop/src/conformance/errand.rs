@@ -93,14 +93,16 @@ pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str
         scene.release_during_restart().await,
     ];
     // These have their own proxies, and mostly wait.
-    let (order, (slow_votes, follower), (restarts, cut_off), (news, one_try)) = tokio::join!(
+    let (order, (slow_votes, follower), (restarts, cut_off)) = tokio::join!(
         scene.order_after_restarts(),
         async { (scene.slow_votes().await, scene.cut_off_follower().await) },
-        async { (scene.restarts_behind_balancer().await, scene.cut_off_behind_balancer().await) },
-        async { (scene.loss_news().await, scene.patient_try().await) }
+        async { (scene.restarts_behind_balancer().await, scene.cut_off_behind_balancer().await) }
     );
-    // A driver for each form takes CPU time, which the errands above must not lack.
-    let (observation, forms) = tokio::join!(scene.observation(), scene.address_forms());
+    // Starting further drivers takes CPU time, which the errands above must not lack.
+    let ((news, one_try, observation), forms) = tokio::join!(
+        async { (scene.loss_news().await, scene.patient_try().await, scene.observation().await) },
+        scene.address_forms()
+    );
     outcomes.extend([order, slow_votes, restarts, cut_off, follower, news, one_try, observation, forms]);
     outcomes.push(scene.causes().await);
 
