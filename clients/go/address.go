@@ -27,8 +27,11 @@ func parseAddress(address string) (*redis.Options, error) {
 		return redis.ParseURL(address)
 	}
 
+	// Only in a form does a plus sign stand for a space.
+	literal := url.URL{RawQuery: strings.ReplaceAll(parts.RawQuery, "+", "%2B")}
+
 	// go-redis refuses a parameter that it does not know.
-	parameters, known := parts.Query(), parts.Query()
+	known := parts.Query()
 	for _, name := range []string{"ca_file", "cert_file", "key_file", "server_name"} {
 		known.Del(name)
 	}
@@ -37,7 +40,7 @@ func parseAddress(address string) (*redis.Options, error) {
 	if err != nil {
 		return nil, err
 	}
-	return options, configureTLS(options.TLSConfig, parameters)
+	return options, configureTLS(options.TLSConfig, literal.Query())
 }
 
 func configureTLS(config *tls.Config, parameters url.Values) error {

@@ -356,6 +356,7 @@ func TestABadAddressIsExplained(t *testing.T) {
 		"rediss://localhost/?ca_file=/missing":  "cannot read ca_file",
 		"rediss://localhost/?key_file=/missing": "both cert_file and key_file",
 		"rediss://localhost/?ca_file=/dev/null": "no certificate",
+		"rediss://localhost/?ca_file=/a+b%20c":  "/a+b c",
 	} {
 		if _, err := redlock.New(address); !strings.Contains(fmt.Sprint(err), sign) {
 			t.Errorf("%q: got %v", address, err)

@@ -15,7 +15,8 @@ function parseAddress(address, options) {
 
   /** @type {Record<string, string | Buffer>} */
   const tls = {};
-  for (const [name, value] of new URLSearchParams(query)) {
+  // Only in a form does a plus sign stand for a space.
+  for (const [name, value] of new URLSearchParams(query?.replaceAll('+', '%2B'))) {
     const option = TLS_FILES.get(name);
     if (option) tls[option] = readFileSync(value);
     if (name === 'server_name') tls.servername = value;

@@ -305,6 +305,10 @@ test('the other keys of a lost lock are released', async (context) => {
   await other.lock('js:rest:b', () => {}, { wait: 5_000 });
 });
 
+test('a plus sign in the path of a certificate is no space', () => {
+  assert.throws(() => new Client(['rediss://127.0.0.1:0/?ca_file=/a+b%20c']), { path: '/a+b c' });
+});
+
 test('an ordinary or repeated release reports no broken lock', async (context) => {
   for (const client of [one, (await faulty(context, 'drop', 'UNLOCK')).client]) {
     assert.equal((await client.lock(['js:whole:a', 'js:whole:b'], (lock) => lock)).broken, false);

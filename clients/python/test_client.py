@@ -346,6 +346,10 @@ class Locks(unittest.IsolatedAsyncioTestCase):
         lock = self.client("rediss://127.0.0.1:0/?ca_file=/missing").lock("py:missing", wait=0)
         self.assertRaisesRegex(ValueError, "ca_file /missing", lock.acquire)
 
+    def test_a_plus_sign_in_the_path_of_a_certificate_is_no_space(self) -> None:
+        lock = self.client("rediss://127.0.0.1:0/?ca_file=/a+b%20c").lock("py:plus", wait=0)
+        self.assertRaisesRegex(ValueError, r"ca_file /a\+b c", lock.acquire)
+
     def test_a_time_in_the_place_of_a_key_warns(self) -> None:
         number: Any = 30
         with warnings.catch_warnings(record=True, action="always") as caught:

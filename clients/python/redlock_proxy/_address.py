@@ -9,6 +9,7 @@ from urllib.parse import quote
 from redis.asyncio.connection import SSLConnection, parse_url
 
 _TLS_FILES = {"ca_file": "ssl_ca_certs", "cert_file": "ssl_certfile", "key_file": "ssl_keyfile"}
+_TLS_FILE_PARAMETER = re.compile(rf"[?&]({'|'.join(_TLS_FILES)})=[^&]*")
 
 
 def parse_address(address: str) -> dict[str, Any]:
@@ -19,9 +20,12 @@ def parse_address(address: str) -> dict[str, Any]:
     elif re.fullmatch(r"[^/@]+:\d+", url):
         url = "redis://" + url
 
-    options: dict[str, Any] = dict(parse_url(url))
     if not url.startswith("rediss://"):
-        return options
+        return dict(parse_url(url))
+
+    # redis-py would take a plus sign in a path for a space, as in a form.
+    url = _TLS_FILE_PARAMETER.sub(lambda found: found[0].replace("+", "%2B"), url)
+    options: dict[str, Any] = dict(parse_url(url))
 
     # redis-py would report a missing file as a failed connection, which is retried.
     for name in _TLS_FILES.keys() & options.keys():
