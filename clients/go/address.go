@@ -13,7 +13,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-var hostAndPort = regexp.MustCompile(`^[^/@]+:\d+$`)
+var hostAndPort = regexp.MustCompile(`^[^/@,]+:\d+$`)
 
 // parseAddress adds the forms of REDLOCK_PROXY_URL to the URLs of go-redis.
 func parseAddress(address string) (*redis.Options, error) {

@@ -353,6 +353,7 @@ func TestTheOtherKeysOfALostLockAreReleased(t *testing.T) {
 func TestABadAddressIsExplained(t *testing.T) {
 	for address, sign := range map[string]string{
 		"":                                      "scheme",
+		"proxy-a:6379,proxy-b:6379":             "scheme",
 		"rediss://localhost/?ca_file=/missing":  "cannot read ca_file",
 		"rediss://localhost/?key_file=/missing": "both cert_file and key_file",
 		"rediss://localhost/?ca_file=/dev/null": "no certificate",
