@@ -95,12 +95,17 @@ impl Client {
         self.pool.last_error().map(Error::Unavailable)
     }
 
-    /// Waits for up to 2 s until dropped or lost terms, and cancelled requests, have released their locks.
+    /// Waits for up to 2 s until dropped or lost terms, and cancelled requests, have released their locks, and
+    /// the client's warnings are logged.
     ///
     /// Call it before the program exits, or those locks stay blocked until they expire.
     pub async fn flush(&self) {
         if let Some(runtime) = self.pool.runtime.get() {
-            let _ = runtime.timeout(TIMEOUT, self.cleanups.closed()).await;
+            let flushed = async {
+                self.cleanups.closed().await;
+                self.pool.log.flush().await;
+            };
+            let _ = runtime.timeout(TIMEOUT, flushed).await;
         }
     }
 

@@ -35,6 +35,7 @@ mod descriptors;
 mod election;
 mod error;
 mod lock;
+mod log;
 mod pool;
 #[doc(hidden)]
 pub mod protocol;

@@ -26,6 +26,7 @@ use tracing::subscriber::NoSubscriber;
 
 use crate::connection::{Connection, Endpoint};
 use crate::descriptors::Spare;
+use crate::log::Log;
 use crate::protocol::{Call, Command, Moment, RequestError, Rotation, Session, Transport};
 use crate::runtime::LazyRuntime;
 use crate::{Error, Lock};
@@ -50,6 +51,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Pool {
     /// It is here because every task that must complete refers to the pool.
     pub(crate) runtime: LazyRuntime,
+    pub(crate) log: Arc<Log>,
     proxies: Vec<Proxy>,
     health: Mutex<Health>,
 }
@@ -66,8 +68,10 @@ impl Pool {
         let Some(rotation) = Rotation::new(endpoints.len()) else {
             return Err(Error::Invalid("a client needs the URL of at least one proxy".to_owned()));
         };
-        let proxies = endpoints.into_iter().map(Proxy::new).collect();
-        Ok(Self { runtime: LazyRuntime::default(), proxies, health: Mutex::new(Health { rotation, last_error: None }) })
+        let log = Arc::default();
+        let proxies = endpoints.into_iter().map(|endpoint| Proxy::new(endpoint, Arc::clone(&log))).collect();
+        let health = Mutex::new(Health { rotation, last_error: None });
+        Ok(Self { runtime: LazyRuntime::default(), log, proxies, health })
     }
 
     pub(crate) fn session(self: &Arc<Self>) -> Session<Arc<Self>> {
@@ -132,11 +136,12 @@ struct Proxy {
     idle: Arc<Mutex<Vec<Connection>>>,
     trim: Mutex<Option<JoinHandle<()>>>,
     next_purge: Mutex<Moment>,
+    log: Arc<Log>,
     next_log: Mutex<Moment>,
 }
 
 impl Proxy {
-    fn new(endpoint: Endpoint) -> Self {
+    fn new(endpoint: Endpoint, log: Arc<Log>) -> Self {
         Self {
             endpoint,
             taking: Lane::default(),
@@ -145,6 +150,7 @@ impl Proxy {
             idle: Arc::default(),
             trim: Mutex::default(),
             next_purge: Mutex::new(Moment::now()),
+            log,
             next_log: Mutex::new(Moment::now()),
         }
     }
@@ -264,12 +270,17 @@ impl Proxy {
         if !is_due(&self.next_log, LOG_INTERVAL) {
             return;
         }
-        tracing::warn!(proxy = %self.endpoint.address(), %error, "{MESSAGE}");
 
-        // A wait without a limit would otherwise hang silently, as on a wrong address or certificate.
-        if tracing::dispatcher::get_default(tracing::Dispatch::is::<NoSubscriber>) {
-            let _ = writeln!(io::stderr(), "redlock-proxy-client: {MESSAGE}: {error}");
-        }
+        let proxy = self.endpoint.address().to_string();
+        let error = error.to_string();
+        self.log.push(move || {
+            tracing::warn!(%proxy, %error, "{MESSAGE}");
+
+            // A wait without a limit would otherwise hang silently, as on a wrong address or certificate.
+            if tracing::dispatcher::get_default(tracing::Dispatch::is::<NoSubscriber>) {
+                let _ = writeln!(io::stderr(), "redlock-proxy-client: {MESSAGE}: {error}");
+            }
+        });
     }
 }
 

@@ -151,7 +151,9 @@ impl Task {
         // After a loss, the remaining records still protect work that has yet to stop.
         self.dismissal.arrived().await;
         if release(&self.client.pool, &self.lock, &token).await == Release::WasGone && !until.has_passed() {
-            tracing::warn!(keys = ?self.lock.keys, "the lock was broken before its release: others may have held it");
+            let keys = self.lock.keys.clone();
+            let warn = move || tracing::warn!(?keys, "the lock was broken before its release: others may have held it");
+            self.client.pool.log.push(warn);
             return Err(Error::Broken);
         }
         Ok(())

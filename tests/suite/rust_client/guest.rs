@@ -9,9 +9,10 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use redlock_proxy_client::{Client, Error, Lock};
 use rustix::process::{Resource, Rlimit, setrlimit};
-use support::{Authority, Relay, eventually, free_port, run_program, unique_key};
+use support::{Authority, Relay, TIMEOUT, eventually, free_port, run_program, unique_key};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::{becomes, client, lasting, rig};
 use crate::common::{patient, start};
@@ -126,4 +127,30 @@ async fn a_wrong_certificate_is_reported_without_a_subscriber() {
     let printed = String::from_utf8(run_alone(TEST, &url).await.stderr).expect("it is text");
     assert!(printed.contains("certificate") && !printed.contains("secret"), "{printed:?}");
     assert_eq!(run_alone(TEST, &format!("{url}#subscriber")).await.stderr, b"");
+}
+
+#[tokio::test]
+async fn a_blocked_log_delays_no_failover() -> Result<(), Error> {
+    const TEST: &str = "a_blocked_log_delays_no_failover";
+
+    let Ok(url) = env::var(URL_VARIABLE) else {
+        let url = format!("redis://{}", rig().await.proxy.address());
+        for url in [format!("{url}#subscriber"), url] {
+            let printed = run_alone(TEST, &url).await.stderr;
+            assert!(String::from_utf8_lossy(&printed).contains("is retried"), "{printed:?}");
+        }
+        return Ok(());
+    };
+
+    if url.ends_with("subscriber") {
+        tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    }
+    let locks = Client::new(["127.0.0.1:0", &url])?;
+    let stderr = std::io::stderr().lock();
+    let taking = locks.acquire(lasting(&unique_key("rust")));
+    timeout(TIMEOUT, taking).await.expect("the client's thread is not blocked")?.release().await?;
+
+    drop(stderr);
+    locks.flush().await;
+    Ok(())
 }
