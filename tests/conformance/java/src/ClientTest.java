@@ -11,6 +11,7 @@ import io.lettuce.core.api.sync.RedisCommands;
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -23,6 +24,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
@@ -212,6 +214,48 @@ final class ClientTest {
     for (var callback : callbacks) {
       assertTrue(callback.get());
     }
+  }
+
+  @Test
+  void hundredsOfCallbacksMayBlock() throws Exception {
+    var running = new CountDownLatch(200);
+    var finish = new CompletableFuture<Void>();
+    try (var client = RedlockClient.create(Rig.PROXY)) {
+      Term term = client.acquire(Rig.lasting("blocking").holdAtMost(Duration.ofSeconds(1)));
+      for (int number = 0; number < 200; number++) {
+        term.onLost(
+            loss -> {
+              running.countDown();
+              finish.join();
+            });
+      }
+      assertTrue(running.await(Rig.PATIENCE.toSeconds(), SECONDS));
+    } finally {
+      finish.complete(null);
+    }
+  }
+
+  @Test
+  void briefCallbacksShareTheirThreads() throws Exception {
+    var done = new CountDownLatch(2000);
+    var threads = new HashSet<Thread>();
+    Consumer<LockLostException> log =
+        loss -> {
+          synchronized (threads) {
+            threads.add(Thread.currentThread());
+            LockSupport.parkNanos(1_000_000);
+          }
+          done.countDown();
+        };
+
+    try (var client = RedlockClient.create(Rig.PROXY)) {
+      Term term = client.acquire(Rig.lasting("brief").holdAtMost(Duration.ofSeconds(1)));
+      for (int number = 0; number < 2000; number++) {
+        term.onLost(log);
+      }
+      assertTrue(done.await(Rig.PATIENCE.toSeconds(), SECONDS));
+    }
+    assertTrue(threads.size() < 1000, threads.size() + " threads");
   }
 
   @Test

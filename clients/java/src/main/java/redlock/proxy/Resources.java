@@ -2,7 +2,6 @@ package redlock.proxy;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
-import static java.util.concurrent.TimeUnit.SECONDS;
 
 import io.lettuce.core.ClientOptions;
 import io.lettuce.core.RedisClient;
@@ -31,9 +30,7 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Executor;
-import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
-import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.atomic.AtomicInteger;
 
 /**
@@ -49,9 +46,7 @@ final class Resources {
   private static final long TICK_MS = 20;
 
   /** Runs the application's callbacks, which must delay neither renewals nor each other. */
-  final Executor callbacks =
-      new ThreadPoolExecutor(
-          0, Integer.MAX_VALUE, 1, SECONDS, new SynchronousQueue<>(), daemon("callback"));
+  final Executor callbacks = new CallbackPool(daemon("callback"));
 
   /** Runs each lookup of a name on a thread of its own. */
   final Executor lookups = task -> daemon("lookup").newThread(task).start();

@@ -66,8 +66,8 @@ public final class Term implements AutoCloseable {
   }
 
   /**
-   * Adds a callback that runs once if the lock ends before it is closed, or already has. Each
-   * callback runs on a thread that neither renewals nor other callbacks need, so it may block.
+   * Adds a callback that runs once if the lock ends before it is closed, or already has. Callbacks
+   * run concurrently, on as many threads as it takes, so they may block.
    */
   public void onLost(Consumer<? super LockLostException> callback) {
     lease.onLost(Objects.requireNonNull(callback));
