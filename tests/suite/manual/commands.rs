@@ -171,6 +171,7 @@ followed! {
     the_page_of_the_relay_can_be_followed = "docs/relay.md",
     the_page_of_run_can_be_followed = "docs/run.md",
     the_page_of_safety_can_be_followed = "docs/safety.md",
+    the_page_on_stability_can_be_followed = "docs/stability.md",
     the_page_for_testing_can_be_followed = "docs/testing.md",
     the_page_for_troubleshooting_can_be_followed = "docs/troubleshooting.md",
     the_page_of_ttls_can_be_followed = "docs/ttl.md",
