@@ -78,8 +78,11 @@ pub const HANDSHAKE_ROUND_TRIPS: u32 = 16;
 pub const OWNER_TURN_BACKOFF: Duration = Duration::from_millis(2);
 /// For how long a request that loses races goes on to permits that were held when it read them before.
 pub const PERMIT_RETRY_TIME: Duration = Duration::from_millis(500);
-/// It goes on for three times as long until it has lost this many. Distant rivals for spare permits need that time.
+/// It goes on for three times as long until it has lost this many, and permits are scarce. Distant rivals for spare
+/// permits need that time.
 pub const PERMIT_RETRY_RACES: usize = 4;
+/// Permits are scarce if more than this many are held for each free one.
+pub const PERMIT_SCARCITY: usize = 3;
 /// Pause after each chunk of a scan through all permits of a semaphore. Another client's lock operation then waits for
 /// one chunk at most, and even continuous scans leave the primaries and the proxy free most of the time.
 pub const PERMIT_SCAN_PAUSE: Duration = Duration::from_millis(2);

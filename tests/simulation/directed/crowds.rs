@@ -169,6 +169,14 @@ fn workers_that_have_a_permit_each_get_no_null() {
     }
 }
 
+/// Within half a second, a request has seen every permit held.
+#[test]
+fn short_holds_of_spare_permits_give_no_null() {
+    let client = Client { kind: Kind::Permit, more_permits: 38, hold: (25, 75), pause: (0, 0), ..POLLER };
+    let world = play(&sites(60, [workers(client, 40)]));
+    assert_eq!(world.held(), world.requests().count());
+}
+
 #[test]
 fn the_notices_of_a_handover_do_not_grow_with_the_proxies() {
     for client in [ONCE, Client { kind: Kind::Permit, ..ONCE }, Client { owner: Some(0), ..ONCE }] {

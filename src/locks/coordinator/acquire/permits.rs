@@ -31,6 +31,7 @@ use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum, Resources};
 use crate::limits::{
     NODE_TIMEOUT_TTL_FRACTION, OWNER_TURN_BACKOFF, PERMIT_RETRY_RACES, PERMIT_RETRY_TIME, PERMIT_SCAN_PAUSE,
+    PERMIT_SCARCITY,
 };
 use crate::lock::{
     AcquireVote, DeleteReason, Holder, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen,
@@ -145,8 +146,12 @@ impl Coordinator {
             // In a busy semaphore some permit is always changing hands, and all losers would race for that one too.
             tried.push(number);
             held.insert(number);
-            held.extend(seen.held(self.quorum()).into_iter().map(|(number, _)| number));
-            let patience = if tried.len() < PERMIT_RETRY_RACES { 3 * PERMIT_RETRY_TIME } else { PERMIT_RETRY_TIME };
+            let taken = seen.held(self.quorum());
+            let is_scarce = seen.free(self.quorum()).count() * PERMIT_SCARCITY < taken.len();
+            held.extend(taken.into_iter().map(|(number, _)| number));
+
+            let is_hopeless = is_scarce && tried.len() >= PERMIT_RETRY_RACES;
+            let patience = if is_hopeless { PERMIT_RETRY_TIME } else { 3 * PERMIT_RETRY_TIME };
             if self.clock.now().since(began) > patience {
                 tried = held.iter().copied().collect();
             }
