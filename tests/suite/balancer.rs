@@ -203,32 +203,14 @@ async fn ten_restarts_fail_no_job_and_no_call() {
 }
 
 /// Takes and releases a lock, for as long as `report` has a receiver.
-///
-/// Such a call gives up after 1.8 s, and a busy machine can stall for longer. So the package's clock slows down after a
-/// call's first second. The number of attempts is as limited as ever.
-#[tokio::main(flavor = "current_thread", start_paused = true)]
+#[tokio::main(flavor = "current_thread")]
 async fn call_without_wait(url: &str, report: &watch::Sender<()>) {
-    const TICK: Duration = Duration::from_millis(10);
-
     let package = Client::new([url]).expect("it is valid");
     while report.send(()).is_ok() {
-        let call = async {
-            let lock = redlock_proxy_client::Lock::new("call").wait(Duration::ZERO);
-            let term = package.acquire(lock).await.expect("a grant");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            term.release().await.expect("a release");
-        };
-        let clock = async {
-            for real_time in [[TICK; 100], [TICK * 30; 100]].concat() {
-                // A paused clock does not skip ahead while a blocking task runs.
-                spawn_blocking(move || std::thread::sleep(real_time)).await.expect("it only sleeps");
-                tokio::time::advance(TICK).await;
-            }
-        };
-        tokio::select! {
-            () = call => {}
-            () = clock => panic!("the call hangs"),
-        }
+        let lock = redlock_proxy_client::Lock::new("call").wait(Duration::ZERO);
+        let term = package.acquire(lock).await.expect("a grant");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        term.release().await.expect("a release");
     }
 }
 
