@@ -515,9 +515,9 @@ impl Coordinator {
         started: Moment,
         revision: impl Fn(NodeId) -> Option<Revision>,
     ) -> Arc<SingleRound<RevisionTally>> {
-        let votes =
+        let tally =
             RevisionTally { applied: NodeSet::EMPTY, rejected: NodeSet::EMPTY, started, clock: self.clock, voters };
-        let round = SingleRound::new(votes, quorum);
+        let round = SingleRound::new(tally, quorum);
         for (id, node) in self.nodes(quorum) {
             if let Some(revision) = revision(id).map(Box::new) {
                 let revise = operation::Revise { resource: resource.clone(), revision, ticket: round.ticket(id) };
