@@ -16,7 +16,7 @@ macro_rules! excuses {
 
 excuses! {
     OwnProxyFailed = Guarantees,
-        "The failed proxy's own clients lose their connections or time out, and retry elsewhere.";
+        "The failed proxy's own clients get errors, lose their connections or time out.";
     Orphan = Guarantees, "A request whose client or proxy fails before the reply may block its lock until its ttl ends";
 
     Broken = Limit("1.4"), "Another client ends the lock: with `RBREAK`";
