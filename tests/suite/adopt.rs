@@ -7,7 +7,6 @@ use support::{
 
 use crate::common::{PROXY, from_environment, patient, voters};
 
-mod cluster;
 mod exclusion;
 mod expiry;
 mod faults;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, value_parser};
 
-use crate::command::adopt;
 use crate::config::{Address, Flag, Sources, URL_VARIABLE};
 use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
 use crate::primary::health::Cause;
@@ -260,7 +259,7 @@ pub enum AdoptAction {
         #[command(flatten)]
         args: SwitchArgs,
         /// Switch although this cause was found; a refusal explains it
-        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = adopt::Cause::ALL.map(adopt::Cause::name))]
+        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = ["ttl", "expiry", "code", "writes", "databases", "unchecked"])]
         accept: Vec<String>,
     },
     /// Delete the switch of a pattern that is no longer pending on any proxy

@@ -2,8 +2,7 @@
 
 mod names;
 mod peers;
-pub(super) mod pending;
-mod probe;
+mod pending;
 pub(super) mod report;
 mod setnx;
 mod switches;
@@ -23,7 +22,6 @@ use tokio::time::{Instant, timeout};
 
 pub(super) use self::names::NameChecks;
 pub(super) use self::peers::Peers;
-pub(super) use self::probe::UpstreamProbe;
 pub(super) use self::setnx::SetnxLocks;
 pub(super) use self::switches::Switches;
 use super::Service;
