@@ -268,7 +268,7 @@ async fn failed_initial_connection_is_retried() {
         };
         eventually(shown, "all three to refuse").await;
         relays.iter().for_each(Relay::accept);
-        relays[0].set_both(Fault::Drip { bytes: 100, pause: Duration::from_micros(100) });
+        relays[0].set_both(Fault::Drip { bytes: 100, pause: Duration::from_millis(1) });
         voters(&proxy, 3).await;
         granted(&proxy.command(&["RLOCK", &unique_key("links"), LONGEST_TTL]).await);
     }

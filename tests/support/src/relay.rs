@@ -67,7 +67,7 @@ pub enum Fault {
         /// The maximum random delay that the relay adds on top of the fixed latency.
         jitter: Duration,
     },
-    /// Forward data in chunks of `bytes`, with a pause between chunks.
+    /// Forward data in chunks of `bytes`, one per `pause`. The rate holds on a busy machine: late chunks catch up.
     Drip {
         /// Number of bytes that the relay forwards at a time; at least 1.
         bytes: usize,

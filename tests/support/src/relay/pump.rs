@@ -212,7 +212,8 @@ impl<'a> Pump<'a> {
         let now = Instant::now();
         let most = match self.fault {
             Fault::Drip { bytes, pause } => {
-                self.not_before = now + pause;
+                // Counted from when this chunk was due, or a late timer would lower the rate.
+                self.not_before = self.due().unwrap_or(now) + pause;
                 bytes.max(1)
             }
             Fault::Truncate { .. } => usize::try_from(self.remaining).unwrap_or(usize::MAX),
