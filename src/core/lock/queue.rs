@@ -4,12 +4,13 @@
 //! [conflicts](Access::conflicts_with) with it (`line`), and the lock may have become free since the last refusal
 //! (`vacancy`). So a thousand waiters cost as much as one, and those that can hold the lock together attempt together.
 //!
-//! This file has a waiter's life. A waiter for several keys takes `turns`, and `timeouts` has the end of a wait. The
-//! waiters of other proxies are known from their notices (`exchange`).
+//! This file has a waiter's life. A waiter for several keys takes `turns`, and `timeouts` has the end of a wait. A crowd
+//! that disconnects needs `early` attempts. The waiters of other proxies are known from their notices (`exchange`).
 //!
 //! The queues only permit attempts, which the primaries decide: nothing here affects exclusion.
 
 mod access;
+mod early;
 mod exchange;
 mod heartbeat;
 mod lag;
@@ -314,6 +315,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             let Some(line) = self.lines.get_mut(name) else { continue };
             line.present -= 1;
             self.awaited -= usize::from(line.present == 0);
+            if matches!(exit, Exit::Cancelled) && line.is_head(id) {
+                line.early.handle_disconnect(waiter.rank, self.context.now);
+            }
             match (exit, waiter.state) {
                 (Exit::Granted { holder, expiry }, _) => line.handle_grant(holder, *expiry, &mut self.context),
                 // Its attempt is withdrawn, and has shown nothing.
@@ -333,6 +337,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     /// Handles a release through this proxy, once its deletes are queued.
     pub fn handle_release(&mut self, name: &Name) {
         if let Some(line) = self.lines.get_mut(name) {
+            line.early.moved_at = self.context.now;
             line.vacancy.wake(&mut self.context);
             self.sync(name);
         }
@@ -388,6 +393,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     fn step_of(&self, waiter: &Waiter<W>) -> Step {
         if self.context.is_closed {
             return Step::Closed;
+        }
+        if self.early_departure(waiter).is_some() {
+            return Step::Attempt(0);
         }
         let prospect = |name| self.prospect(name, waiter.rank);
         let is_single = waiter.names.len() == 1;
@@ -589,7 +597,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     fn sync(&mut self, name: &Name) {
         let Some(line) = self.lines.get_mut(name) else { return };
         line.sync(name, &mut self.context);
+        self.choose_early(name);
 
+        let Some(line) = self.lines.get_mut(name) else { return };
         let is_unused = line.users == 0 && line.remote.is_none();
         let due = line.poll_timeout(&self.context);
         if is_unused || due < line.timer {

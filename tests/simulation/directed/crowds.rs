@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{HOLDER, ONCE, play};
-use crate::clients::{Arrivals, Client, Code, Crowd, Kind};
+use crate::clients::{Arrivals, Client, Code, Crowd, Ending, Kind};
 use crate::hosts::{A, ABC, B, C, P0, P1, P2};
 use crate::oracles::Request;
 use crate::schedule::Event::{Run, RunCrowd, Slow, Stop};
@@ -15,6 +15,8 @@ const START: Ms = 6_000;
 const END: Ms = START + 10_000;
 /// A request of the packages, with `wait=1`.
 const REQUEST: Client = Client { owner: Some(0), wait: 1_000, hold: (10, 10), ..ONCE };
+/// The same request in a task that is cancelled after a second.
+const QUITTER: Client = Client { wait: 20_000, patience: Some(1_000), gives_up: true, ..REQUEST };
 const POLLER: Client = Client { ttl: 30_000, hold: (10, 30), pause: (100, 100), repeats: 1_000, ..ONCE };
 
 /// Three sites, each with a member and a proxy. The delays begin after the links are up, which shrinks their windows.
@@ -66,6 +68,55 @@ fn a_lock_stays_busy_while_most_of_its_waiters_time_out() {
         let world = play(&schedule.with_proxies(proxies).with(|it| (it.is_routine, it.round_trip) = (true, (60, 60))));
         assert!(world.held() >= 40, "{} grants at {proxies} proxies", world.held());
     }
+}
+
+/// Each waiter is first for less time than an attempt takes. The oracles also check the order.
+#[test]
+fn a_lock_is_granted_while_most_of_its_waiters_disconnect() {
+    let kinds = [Kind::Plain, Kind::Fenced, Kind::Permit].map(|kind| Client { kind, ..QUITTER });
+    let others = [Client { owner: None, ..QUITTER }, Client { more_locks: 1, ..QUITTER }];
+
+    for client in kinds.into_iter().chain(others) {
+        for (proxies, interval) in [(1, 10), (1, 50), (3, 10), (3, 66), (12, 25), (24, 100)] {
+            let schedule = Schedule::new(END, [slow_holders(client), stream(client, START..END, interval)]);
+            let schedule = schedule.with_proxies(proxies).with(|it| (it.is_routine, it.round_trip) = (true, (60, 60)));
+            let grants = asked_since(&play(&schedule), START + 2_000).filter(|it| it.is_granted()).count();
+            assert!(grants >= 8, "{grants} grants at {proxies} proxies, every {interval} ms: {client:?}");
+        }
+    }
+}
+
+#[test]
+fn all_are_granted_again_after_a_crowd_has_disconnected() {
+    let overload = stream(Client { owner: Some(1_000), ..QUITTER }, START..START + 3_000, 10);
+    for round_trip in [20, 60] {
+        let world = play(&sites(round_trip, [overload.clone(), stream(QUITTER, START..END, 4 * round_trip)]));
+        assert!(asked_since(&world, START + 4_000).all(Request::is_granted), "{round_trip} ms");
+    }
+}
+
+/// One client disconnects after a second, so the two behind it are expected to. They stay.
+#[test]
+fn a_wrong_prediction_delays_the_first_waiter_only_briefly() {
+    let patient = Client { owner: None, wait: 20_000, ..REQUEST };
+    let delays = |ending| {
+        (1_400..2_400).step_by(40).map(move |hold| {
+            let holder = match ending {
+                Ending::Release => Client { hold: (hold, hold), ..ONCE },
+                _ => Client { ttl: hold, hold: (0, 0), ending, ..ONCE },
+            };
+            let events = [(0, holder), (100, QUITTER), (1_000, patient), (1_100, patient)];
+            let world = play(&sites(60, events.map(|(at, client)| (START + at, Run(client)))));
+
+            assert_eq!(world.held(), 3, "{ending:?} after {hold} ms");
+            world.granted_at(2).expect("the first patient request is granted") - START - hold
+        })
+    };
+
+    // A release shows that the lock has not stalled. An expiry does not.
+    let [released, expired] = [Ending::Release, Ending::Close].map(|it| delays(it).max().expect("many holds"));
+    assert!(released <= 3 * 60, "{released} ms");
+    assert!((4 * 60..=150 + 6 * 60).contains(&expired), "{expired} ms");
 }
 
 #[test]

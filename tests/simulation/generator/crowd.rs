@@ -5,7 +5,7 @@ use support::Random;
 use super::routine::SHORTEST_TTL;
 use super::weighted;
 use crate::clients::{Arrivals, Client, Code, Crowd, Ending, Kind, Renewal};
-use crate::schedule::{EVER, Event, Ms, Schedule, Setup};
+use crate::schedule::{EVER, Event, Ms, Schedule};
 
 /// "Up to a hundred rivals for one lock."
 const RIVALS: u64 = 100;
@@ -39,11 +39,11 @@ fn crowd(schedule: &mut Schedule, random: &mut Random) {
     let client = rival(random);
     let kinds = if client.kind == Kind::Shared { vec![Kind::Shared, Kind::Plain] } else { vec![client.kind; 2] };
     let mut habits = waiting(client, random);
-    let arrive = random.pick::<fn(Client, &Setup, &mut Random) -> Crowd>(&[workers, requests]);
+    let arrive = random.pick::<fn(Client, &mut Random) -> Crowd>(&[workers, requests]);
     for (number, kind) in kinds.into_iter().enumerate() {
         let first = 100_000 * (number + 1);
         let half = Client { kind, seed: first as u64, proxy: number, owner: habits.owner.map(|_| first), ..habits };
-        schedule.events.push((0, Event::RunCrowd(arrive(half, setup, random))));
+        schedule.events.push((0, Event::RunCrowd(arrive(half, random))));
         if random.percent(30) {
             habits = waiting(client, random);
         }
@@ -103,9 +103,9 @@ fn waiting(client: Client, random: &mut Random) -> Client {
 }
 
 /// Half of a crowd whose clients ask again after each reply.
-fn workers(client: Client, setup: &Setup, random: &mut Random) -> Crowd {
+fn workers(client: Client, random: &mut Random) -> Crowd {
     if client.gives_up {
-        return requests(client, setup, random);
+        return requests(client, random);
     }
 
     let size = random.pick(&[10, 20, RIVALS / 2]);
@@ -114,9 +114,8 @@ fn workers(client: Client, setup: &Setup, random: &mut Random) -> Crowd {
 }
 
 /// Half of a crowd whose clients ask once, like the requests of a web application.
-fn requests(client: Client, setup: &Setup, random: &mut Random) -> Crowd {
-    // A client that disconnects while it is being served loses its grant, so those must not arrive faster than that.
-    let shortest = if client.gives_up { 50 + 10 * setup.round_trip.1 } else { 2 * client.wait / RIVALS };
+fn requests(client: Client, random: &mut Random) -> Crowd {
+    let shortest = 2 * client.patience.unwrap_or(client.wait) / RIVALS;
     let interval = random.pick(&[30, 200]).max(shortest);
     let spread = random.pick(&[0, interval]);
     Crowd { client, size: count(DURATION / interval), arrivals: Arrivals::Every(interval - spread, interval + spread) }

@@ -153,6 +153,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         for name in Name::both(resource) {
             let Some(line) = self.lines.get_mut(&name) else { continue };
             line.remote.iter_mut().for_each(|remote| remote.handle_release_notice(sender, node, self.context.now));
+            line.early.moved_at = self.context.now;
             line.vacancy.handle_release_notice(node, &mut self.context);
             self.sync(&name);
         }

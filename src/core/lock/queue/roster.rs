@@ -21,7 +21,7 @@ use crate::lock::{Arrival, Moment};
 
 /// How much younger than another proxy's waiter a waiter may be, and still get a lock that its own proxy releases. This
 /// keeps the handover of a very hot lock at one round trip. The promised 50 ms also cover the clocks' error.
-const HANDOVER_TOLERANCE: Duration = Duration::from_millis(40);
+pub(super) const HANDOVER_TOLERANCE: Duration = Duration::from_millis(40);
 /// The pause between notices for which no proxy is waiting.
 const NOTICE_GAP: Duration = Duration::from_millis(20);
 /// The pause between notices that only update the count.
@@ -112,6 +112,11 @@ impl Roster {
             places.all(|(other, _)| head.arrival <= other.after(HANDOVER_TOLERANCE))
                 && !self.peers.live(now).any(|peer| peer.lists_previous_request(head))
         })
+    }
+
+    /// Returns the arrival of the first waiter at other proxies.
+    pub(super) fn earliest_arrival(&self, now: Moment) -> Option<Arrival> {
+        self.peers.live(now).filter_map(Peer::place).map(|(arrival, _)| arrival).min()
     }
 
     /// Returns the number of waiters at other proxies.

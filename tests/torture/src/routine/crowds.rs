@@ -113,16 +113,17 @@ impl Crowds {
 /// Asks for the lock once, and releases a grant no sooner than `held_until`.
 async fn visit(worker: &mut Worker, demand: Demand, held_until: Instant) {
     let wait = match demand {
-        Demand::Queues => Duration::from_secs(3),
-        Demand::Arrives | Demand::Leaves if !worker.kind.is_adopted() => Duration::from_secs(1),
+        Demand::Queues | Demand::Leaves => Duration::from_secs(3),
+        Demand::Arrives if !worker.kind.is_adopted() => Duration::from_secs(1),
         _ => Duration::ZERO,
     };
     let mut claim = worker.claim();
     claim.sends_owner = matches!(demand, Demand::Arrives | Demand::Leaves) || worker.random.percent(50);
-    if demand == Demand::Leaves && worker.random.percent(30) {
+    if demand == Demand::Leaves {
+        let patience = if worker.random.percent(30) { worker.random.between(1, 1_000) } else { 1_000 };
         // With a brief ttl, a grant that crosses the disconnect need not uncover the lock.
         claim.ttl = BRIEF_TTL;
-        claim.disconnects_after = Some(Duration::from_millis(worker.random.between(1, 1_000)));
+        claim.disconnects_after = Some(Duration::from_millis(patience));
     }
 
     let Some(request) = worker.take(&mut claim, wait).await else { return };

@@ -21,7 +21,7 @@ pub(super) const BRIEF_TTL: Duration = Duration::from_secs(1);
 const LAYOUTS: [(usize, u64, usize); 5] = [(3, 60, 4), (3, 20, 4), (3, 20, 24), (5, 20, 4), (3, 2, 8)];
 
 /// About as many as fit into a round. A longer round repeats them.
-const CROWDS_PER_ROUND: usize = 6;
+const CROWDS_PER_ROUND: usize = 7;
 const SEMAPHORE: Kind = Kind::Permits(40);
 const CROWDED: [Kind; 11] = [
     Kind::Plain,
@@ -37,10 +37,11 @@ const CROWDED: [Kind; 11] = [
     Kind::TakeOrKeep,
 ];
 /// These suffer most from distance, so every round at 60 ms begins with them.
-const DISTANT_CROWDS: [Crowd; 3] = [
+const DISTANT_CROWDS: [Crowd; 4] = [
     Crowd { kind: SEMAPHORE, demand: Demand::Polls, size: 80 },
     Crowd { kind: Kind::Reentrant, demand: Demand::Polls, size: 100 },
     Crowd { kind: Kind::Plain, demand: Demand::Arrives, size: 100 },
+    Crowd { kind: Kind::Plain, demand: Demand::Leaves, size: 100 },
 ];
 
 /// Many rivals for one lock.
@@ -59,7 +60,7 @@ pub(super) enum Demand {
     Queues,
     /// An open loop. Each client asks once, with an `OWNER` and a short `WAIT` if its kind of lock has them.
     Arrives,
-    /// The same, but some clients disconnect before the reply.
+    /// The same, but clients give up by disconnecting: most after a second, as cancelled tasks do, and some sooner.
     Leaves,
 }
 
