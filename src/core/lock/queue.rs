@@ -5,12 +5,11 @@
 //! (`vacancy`). So a thousand waiters cost as much as one, and those that can hold the lock together attempt together.
 //!
 //! This file has a waiter's life. A waiter for several keys takes `turns`, and `timeouts` has the end of a wait. A crowd
-//! that disconnects needs `early` attempts. The waiters of other proxies are known from their notices (`exchange`).
+//! that disconnects can `stall` a line. The waiters of other proxies are known from their notices (`exchange`).
 //!
 //! The queues only permit attempts, which the primaries decide: nothing here affects exclusion.
 
 mod access;
-mod early;
 mod exchange;
 mod heartbeat;
 mod lag;
@@ -20,6 +19,7 @@ mod outsiders;
 mod remote;
 mod roster;
 mod served;
+mod stall;
 mod timeouts;
 mod turns;
 mod vacancy;
@@ -316,7 +316,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
             line.present -= 1;
             self.awaited -= usize::from(line.present == 0);
             if matches!(exit, Exit::Cancelled) && line.is_head(id) {
-                line.early.handle_disconnect(waiter.rank, self.context.now);
+                line.stall.handle_disconnect(waiter.rank.listed.access, self.context.now);
             }
             match (exit, waiter.state) {
                 (Exit::Granted { holder, expiry }, _) => line.handle_grant(holder, *expiry, &mut self.context),
@@ -337,7 +337,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     /// Handles a release through this proxy, once its deletes are queued.
     pub fn handle_release(&mut self, name: &Name) {
         if let Some(line) = self.lines.get_mut(name) {
-            line.early.moved_at = self.context.now;
+            line.stall.reset();
             line.vacancy.wake(&mut self.context);
             self.sync(name);
         }
@@ -394,7 +394,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         if self.context.is_closed {
             return Step::Closed;
         }
-        if self.early_departure(waiter).is_some() {
+        if self.is_passing(waiter) {
             return Step::Attempt(0);
         }
         let prospect = |name| self.prospect(name, waiter.rank);
@@ -597,9 +597,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     fn sync(&mut self, name: &Name) {
         let Some(line) = self.lines.get_mut(name) else { return };
         line.sync(name, &mut self.context);
-        self.choose_early(name);
 
-        let Some(line) = self.lines.get_mut(name) else { return };
         let is_unused = line.users == 0 && line.remote.is_none();
         let due = line.poll_timeout(&self.context);
         if is_unused || due < line.timer {
@@ -614,6 +612,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         if !line.lingering.is_empty() {
             self.cut_lingering_short(name);
         }
+        self.choose_passing(name);
         for id in self.ready_waiters(name) {
             if let Some(waiter) = self.waiters.get_mut(&id) {
                 waiter.wake(&mut self.woken);

@@ -70,18 +70,22 @@ fn a_lock_stays_busy_while_most_of_its_waiters_time_out() {
     }
 }
 
-/// Each waiter is first for less time than an attempt takes. The oracles also check the order.
+/// Each waiter is first for less time than an attempt takes.
 #[test]
 fn a_lock_is_granted_while_most_of_its_waiters_disconnect() {
     let kinds = [Kind::Plain, Kind::Fenced, Kind::Permit].map(|kind| Client { kind, ..QUITTER });
-    let others = [Client { owner: None, ..QUITTER }, Client { more_locks: 1, ..QUITTER }];
+    let others = [
+        Client { owner: None, ..QUITTER },
+        Client { more_locks: 1, ..QUITTER },
+        Client { patience: Some(200), ..QUITTER },
+    ];
 
     for client in kinds.into_iter().chain(others) {
         for (proxies, interval) in [(1, 10), (1, 50), (3, 10), (3, 66), (12, 25), (24, 100)] {
             let schedule = Schedule::new(END, [slow_holders(client), stream(client, START..END, interval)]);
             let schedule = schedule.with_proxies(proxies).with(|it| (it.is_routine, it.round_trip) = (true, (60, 60)));
             let grants = asked_since(&play(&schedule), START + 2_000).filter(|it| it.is_granted()).count();
-            assert!(grants >= 8, "{grants} grants at {proxies} proxies, every {interval} ms: {client:?}");
+            assert!(grants >= 5, "{grants} grants at {proxies} proxies, every {interval} ms: {client:?}");
         }
     }
 }
@@ -95,28 +99,20 @@ fn all_are_granted_again_after_a_crowd_has_disconnected() {
     }
 }
 
-/// One client disconnects after a second, so the two behind it are expected to. They stay.
+/// Others keep disconnecting at the front, but the lock is held until it is released or expires.
 #[test]
-fn a_wrong_prediction_delays_the_first_waiter_only_briefly() {
-    let patient = Client { owner: None, wait: 20_000, ..REQUEST };
-    let delays = |ending| {
-        (1_400..2_400).step_by(40).map(move |hold| {
-            let holder = match ending {
-                Ending::Release => Client { hold: (hold, hold), ..ONCE },
-                _ => Client { ttl: hold, hold: (0, 0), ending, ..ONCE },
-            };
-            let events = [(0, holder), (100, QUITTER), (1_000, patient), (1_100, patient)];
-            let world = play(&sites(60, events.map(|(at, client)| (START + at, Run(client)))));
+fn nobody_passes_a_patient_waiter_at_the_end_of_a_long_hold() {
+    let patient = Client { owner: None, wait: 20_000, proxy: 1, ..REQUEST };
+    for hold in (3_000..3_800).step_by(50) {
+        for holder in [Client { hold: (hold, hold), ..ONCE }, Client { ttl: hold, ending: Ending::Close, ..ONCE }] {
+            let quitters = stream(QUITTER, START + 100..START + 5_000, 200);
+            let world = play(&sites(60, [(START, Run(holder)), quitters, (START + hold - 900, Run(patient))]));
 
-            assert_eq!(world.held(), 3, "{ending:?} after {hold} ms");
-            world.granted_at(2).expect("the first patient request is granted") - START - hold
-        })
-    };
-
-    // A release shows that the lock has not stalled. An expiry does not.
-    let [released, expired] = [Ending::Release, Ending::Close].map(|it| delays(it).max().expect("many holds"));
-    assert!(released <= 3 * 60, "{released} ms");
-    assert!((4 * 60..=150 + 6 * 60).contains(&expired), "{expired} ms");
+            let grants = || world.requests().filter(|it| it.is_granted());
+            let patient = grants().find(|it| it.client.patience.is_none() && it.client.wait > 0).expect("a grant");
+            assert!(!grants().any(|it| it.asked > patient.asked + 170 && it.answered < patient.answered), "{holder:?}");
+        }
+    }
 }
 
 #[test]

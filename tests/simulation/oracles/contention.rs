@@ -14,6 +14,8 @@ use crate::world::World;
 
 /// "A retry with the same `OWNER` within 10 s keeps its place."
 const PLACE_KEPT: Ms = 10_000;
+/// "If a lock stays free for 250 ms while its first waiters disconnect".
+const STALL: Ms = 250;
 /// A record that stays for this long belongs to no attempt in progress.
 pub(super) const LASTING: Ms = 500;
 
@@ -217,6 +219,7 @@ impl World {
                 Excuse::YoungProxy,
             ),
             (free_permits > waiters, Excuse::SparePermits),
+            (self.follows_stall(later, grant.started), Excuse::Stalled),
             (is_remote && (waiter.is_troubled || later.is_troubled), Excuse::ProxyInTrouble),
             (may_have_old_place, Excuse::ProxyInTrouble),
         ])
@@ -224,6 +227,26 @@ impl World {
         .or(self
             .uncovered(self.processes[later.process].settings.set, waiter.asked)
             .filter(|it| is_remote && matches!(it, Excuse::ReplacedServers | Excuse::QuarantineOff)))
+    }
+
+    /// Whether a lock of `later` had stayed free shortly before its attempt `started`, after a waiter had disconnected.
+    fn follows_stall(&self, later: &Request, started: Ms) -> bool {
+        let capacity = if later.client.kind == Kind::Permit { later.client.permits().into() } else { 1 };
+        // Its proxy learns of another's grant only by the next read.
+        let earliest = started.saturating_sub(STALL + 4 * later.round_trip);
+
+        later.client.locks().any(|lock| {
+            let rivals = || self.ledger.requests_for(lock).map(|(_, it)| it);
+            let has_quit = |it: &Request| it.has_left && it.answered <= started && started < it.answered + 3_000;
+            let was_free_until = |until: Ms| {
+                let holds = |it: &&Request| match it.reply {
+                    Reply::Granted(grant) => it.answered < until && until < self.freed_at(grant).saturating_add(STALL),
+                    _ => false,
+                };
+                rivals().filter(holds).count() < capacity
+            };
+            rivals().any(has_quit) && (earliest..=started).step_by(10).any(was_free_until)
+        })
     }
 
     /// Runs at the end, when it is known which attempts were granted and how long each record stayed.

@@ -62,6 +62,7 @@ excuses! {
     FailingWinner = Limit("6.5"), "The rival's records are on a quorum, but its votes come too late or do not count";
     TakeOver = Guarantees, "A take-over does not queue";
     SparePermits = Guarantees, "requests that find more permits free than waiters ahead";
+    Stalled = Guarantees, "If a lock stays free for 250 ms while its first waiters disconnect, a later one may pass the others.";
     ProxyInTrouble = Limit("8.1"), "A proxy dies, stalls or loses its quorum";
     YoungProxy = Limit("8.2"), "A proxy started less than a second ago";
     NoNotices = Limit("8.3"), "A proxy may not publish or subscribe";

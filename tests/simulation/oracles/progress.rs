@@ -80,7 +80,7 @@ impl World {
     }
 
     /// A holder that does not release its lock keeps it until its last record expires.
-    fn freed_at(&self, id: usize) -> Ms {
+    pub(super) fn freed_at(&self, id: usize) -> Ms {
         let grant = &self.ledger.grants[id];
         let records = grant.keys.iter().flat_map(|key| self.ledger.locks[key].all_records());
         let records = records.filter(|it| grant.owns(&it.value));

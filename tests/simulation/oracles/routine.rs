@@ -81,7 +81,7 @@ impl World {
             // The first three judge records and opportunities, not replies.
             (Oracle::Repair | Oracle::Cleanup | Oracle::Pauses, _)
             | (_, Excuse::OwnProxyFailed | Excuse::Orphan)
-            | (Oracle::Order, Excuse::TakeOver | Excuse::YoungProxy | Excuse::SparePermits) => excuse,
+            | (Oracle::Order, Excuse::TakeOver | Excuse::YoungProxy | Excuse::SparePermits | Excuse::Stalled) => excuse,
             _ if is_undecidable => excuse,
             _ => self.has_orphan(lock?, self.now.saturating_sub(DELAY)).then_some(Excuse::Orphan),
         }

@@ -34,6 +34,8 @@ pub enum Chore {
     PutUpSign(Resource),
     /// Read these locks, and [report](Queues::handle_idle_poll) each.
     PollIdle(Vec<Resource>),
+    /// Read this lock or semaphore, and [report](Queues::handle_probe) who has it.
+    Probe(Resource, Access),
 }
 
 /// What all lines share.
@@ -153,7 +155,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         for name in Name::both(resource) {
             let Some(line) = self.lines.get_mut(&name) else { continue };
             line.remote.iter_mut().for_each(|remote| remote.handle_release_notice(sender, node, self.context.now));
-            line.early.moved_at = self.context.now;
+            line.stall.reset();
             line.vacancy.handle_release_notice(node, &mut self.context);
             self.sync(&name);
         }

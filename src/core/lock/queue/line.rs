@@ -6,11 +6,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::access::{Access, Name};
-use super::early::Early;
 use super::exchange::Context;
 use super::notice::Listed;
 use super::remote::Remote;
 use super::roster::{OwnQueue, Roster};
+use super::stall::Stall;
 use super::vacancy::{Finding, HeldBy, SeenHolder, Vacancy};
 use super::{Rank, WaiterId};
 use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, WAITERS_LISTED};
@@ -59,7 +59,7 @@ pub(super) struct Line<E> {
     /// Until then, no key is kept free for a lingering `RMLOCK` between its turns.
     pub(super) expects_retries_from: Moment,
     pub(super) vacancy: Vacancy<E>,
-    pub(super) early: Early,
+    pub(super) stall: Stall,
     /// Whether a waiter has turned out to need its place for longer than one attempt.
     pub(super) is_settled: bool,
     /// When other proxies are told of the line. A request that gets a free lock is not worth a notice.
@@ -86,7 +86,7 @@ impl<E> Default for Line<E> {
             idle_since: 0,
             expects_retries_from: Moment::from_micros(0),
             vacancy: Vacancy::default(),
-            early: Early::default(),
+            stall: Stall::default(),
             is_settled: false,
             announce_at: Moment::END,
             paused_until: Moment::from_micros(0),
@@ -104,7 +104,7 @@ impl<E: Clone> Line<E> {
         if ahead >= access.capacity() || context.has_older_writer_before(name, rank.listed) {
             return Prospect::Behind;
         }
-        if self.early.waiter().is_some_and(|id| id != rank.id) {
+        if self.stall.passing.is_some_and(|id| id != rank.id) {
             return Prospect::Held;
         }
 
@@ -141,19 +141,6 @@ impl<E: Clone> Line<E> {
         is_first_here && !is_held && !is_settled_elsewhere
     }
 
-    /// Whether no waiter is ahead, but for those that have timed out, and other proxies' within `tolerance`.
-    pub(super) fn is_first(&self, mut rank: Rank, tolerance: Duration, context: &Context) -> bool {
-        let is_first_here = self.local_ahead(rank).all(|it| it.is_lingering);
-        rank.listed.arrival = rank.listed.arrival.before(tolerance);
-        is_first_here && self.remote_ahead(rank, context.now) == 0
-    }
-
-    /// Returns the arrival of the first waiter at any proxy.
-    pub(super) fn earliest_arrival(&self, now: Moment) -> Option<Arrival> {
-        let remote = self.roster().and_then(|roster| roster.earliest_arrival(now));
-        self.head().map(|head| head.listed.arrival).into_iter().chain(remote).min()
-    }
-
     /// Whether the lock has not changed hands, and its first waiter has nothing to do.
     pub(super) fn is_idle(&self, name: &Name, context: &Context) -> bool {
         let has_work = |head| matches!(self.prospect(name, head, context), Prospect::Free(_) | Prospect::Due(_));
@@ -169,12 +156,18 @@ impl<E: Clone> Line<E> {
             .map(|(it, _)| it.1)
     }
 
-    pub(super) fn ranks(&self) -> impl Iterator<Item = Rank> {
-        self.places.iter().map(|(&(_, id), &listed)| Rank { listed, id })
-    }
-
     pub(super) fn head(&self) -> Option<Rank> {
         self.places.first_key_value().map(|(&(_, id), &listed)| Rank { listed, id })
+    }
+
+    pub(super) fn last(&self) -> Option<WaiterId> {
+        self.places.last_key_value().map(|((_, id), _)| *id)
+    }
+
+    /// Returns the arrival of the first waiter at any proxy.
+    pub(super) fn earliest_arrival(&self, now: Moment) -> Option<Arrival> {
+        let remote = self.roster().and_then(|roster| roster.earliest_arrival(now));
+        self.head().map(|head| head.listed.arrival).into_iter().chain(remote).min()
     }
 
     pub(super) fn is_head(&self, id: WaiterId) -> bool {
@@ -229,6 +222,7 @@ impl<E: Clone> Line<E> {
     }
 
     pub(super) fn handle_finding(&mut self, rank: Rank, finding: Finding<E>, began: u64, context: &mut Context) {
+        self.stall.passing.take_if(|id| *id == rank.id);
         if !self.places.contains_key(&rank.place()) {
             return;
         }
@@ -244,7 +238,7 @@ impl<E: Clone> Line<E> {
 
     pub(super) fn handle_grant(&mut self, holder: &SeenHolder, expiry: Moment, context: &mut Context) {
         self.is_settled = true;
-        self.early.moved_at = context.now;
+        self.stall.reset();
         self.vacancy.handle_grant(Some(holder), expiry, context);
         if let Some(remote) = &mut self.remote {
             remote.handle_grant(&holder.by);
@@ -297,7 +291,7 @@ impl<E: Clone> Line<E> {
 
     /// Handles another proxy's report that its waiter has got the lock exclusively.
     pub(super) fn handle_remote_grant(&mut self, context: &mut Context) {
-        self.early.moved_at = context.now;
+        self.stall.reset();
         let head = self.head();
         if self.remote.as_mut().is_some_and(|remote| remote.has_moved_up(head, context.now)) {
             self.vacancy.handle_grant(None, Moment::END, context);
@@ -305,14 +299,18 @@ impl<E: Clone> Line<E> {
     }
 
     pub(super) fn poll_timeout(&self, context: &Context) -> Moment {
-        let own = self.vacancy.timers().into_iter().chain([self.announce_at, self.paused_until, self.early.due]);
+        let own = self.vacancy.timers().into_iter().chain([self.announce_at, self.paused_until]);
         let remote = self.remote.as_ref().map_or(Moment::END, |remote| remote.poll_timeout(context));
-        own.filter(|at| *at > context.now).fold(remote, Moment::min)
+        own.filter(|at| *at > context.now).fold(remote.min(self.stall.probe_at()), Moment::min)
     }
 
     /// Publishes what is due.
     pub(super) fn handle_timeout(&mut self, name: &Name, context: &mut Context) {
         self.timer = Moment::END;
+        if self.earliest_arrival(context.now).is_none() {
+            self.stall.reset();
+        }
+        self.stall.probe_if_due(name, context);
         self.sync(name, context);
         if let Some(remote) = &mut self.remote {
             remote.handle_timeout(name, || list(&self.places), context);

@@ -21,7 +21,7 @@ use crate::lock::{Arrival, Moment};
 
 /// How much younger than another proxy's waiter a waiter may be, and still get a lock that its own proxy releases. This
 /// keeps the handover of a very hot lock at one round trip. The promised 50 ms also cover the clocks' error.
-pub(super) const HANDOVER_TOLERANCE: Duration = Duration::from_millis(40);
+const HANDOVER_TOLERANCE: Duration = Duration::from_millis(40);
 /// The pause between notices for which no proxy is waiting.
 const NOTICE_GAP: Duration = Duration::from_millis(20);
 /// The pause between notices that only update the count.

@@ -271,7 +271,7 @@ impl<E> Vacancy<E> {
 
 impl HeldBy {
     /// Returns whether both describe the same acquisition, although a renewal may have rewritten the record.
-    fn is_same(&self, other: &Self) -> bool {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Record(one), Self::Record(other)) => Token::grant_in(one) == Token::grant_in(other),
             _ => self == other,

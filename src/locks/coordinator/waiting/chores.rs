@@ -73,6 +73,7 @@ impl Coordinator {
                 }
                 Chore::PutUpSign(lock) => self.put_up_sign(lock),
                 Chore::PollIdle(locks) => drop(tokio::spawn(self.clock.host(Arc::clone(self).poll_idle(locks)))),
+                Chore::Probe(lock, access) => drop(tokio::spawn(self.clock.host(Arc::clone(self).probe(lock, access)))),
             }
         }
         self.publish_batch(&batch);

@@ -1,5 +1,6 @@
 //! Tells the queues what attempts and reads have found.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use crate::coordinator::acquire::Attempt;
 use crate::coordinator::acquire::contest::Rounds;
 use crate::coordinator::acquire::hints::hash_keys;
 use crate::coordinator::acquire::round::AcquireRound;
-use crate::coordinator::{AcquireRequest, Coordinator, NoQuorum};
+use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::QUEUES_SCANNED;
 use crate::lock::queue::{self, Access, Exit, HeldBy, Name, SeenHolder};
 use crate::lock::{Forecast, Holder, InspectTally, InspectVote, Moment, Quorum, Resource};
@@ -70,6 +71,25 @@ impl Coordinator {
             let lines = self.queues.read(|queues| queues.longest(max, QUEUES_SCANNED));
             join_all(lines.iter().filter(|line| !line.is_polling).map(|line| find(&line.name))).await;
         }
+    }
+
+    /// Tells a line that may have stalled who has its lock.
+    pub(super) async fn probe(self: Arc<Self>, key: Resource, access: Access) {
+        let finding = match self.read_holder(&key, access).await {
+            Ok(by) => by.map_or(Finding::Free, |by| Finding::Held { by: Some(by), expiry: None }),
+            Err(reason) => Finding::Failed(reason),
+        };
+        self.queues.change(|queues| queues.handle_probe(&access.name(&key), finding));
+    }
+
+    async fn read_holder(&self, key: &Resource, access: Access) -> Result<Option<HeldBy>, NoQuorum> {
+        self.enter(&ClientPresence::default(), std::slice::from_ref(key)).await?;
+        if let Access::Permit(permits) = access {
+            return Ok((self.unheld_permits(key, permits).await? == 0).then_some(HeldBy::Permits));
+        }
+
+        let (seen, quorum) = self.read_awaited(key).await;
+        if seen.answered().len() < quorum.needed() { Err(self.timeout_error()) } else { Ok(holder(&seen, quorum)) }
     }
 
     async fn read_awaited(&self, key: &Resource) -> (InspectTally, Quorum) {

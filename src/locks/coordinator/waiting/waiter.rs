@@ -160,12 +160,7 @@ impl<'a> Waiter<'a> {
         };
 
         let findings = match decided {
-            Decided::Granted(attempt) => {
-                if self.await_turn(&attempt).await? {
-                    return Break(self.win(attempt));
-                }
-                self.for_each_key(Finding::Free)
-            }
+            Decided::Granted(attempt) => return Break(self.win(attempt)),
             Decided::Unsettled(_, reason) => Box::pin(self.fail(reason)).await,
             Decided::Split(_) if !rounds.iter().any(|round| round.is_held()) => Box::pin(self.settle(&rounds)).await,
             refused => {
@@ -183,32 +178,6 @@ impl<'a> Waiter<'a> {
         };
         self.report(findings);
         Continue(())
-    }
-
-    /// Withholds the grant of an early attempt until the waiters ahead have left. Returns whether to deliver it.
-    async fn await_turn(&self, attempt: &Attempt) -> ControlFlow<Waited, bool> {
-        let Coordinator { queues, clock, .. } = &**self.coordinator;
-        let id = self.position.id;
-        // The owner has lost its previous token.
-        if attempt.keys().any(|key| key.round.took_over()) {
-            return Continue(true);
-        }
-
-        let half_expired = attempt.key.round.window.started.after(self.request.ttl.as_duration() / 2);
-        while let Some(until) = queues.read(|queues| queues.withheld_until(id)) {
-            let left = until.min(half_expired).since(clock.now());
-            if left.is_zero() || Instant::now() >= self.deadline {
-                queues.change(|queues| queues.handle_misprediction(id));
-                return Continue(false);
-            }
-            tokio::select! {
-                biased;
-                () = self.client.wait_cancelled() => return Break(Waited::Abandoned),
-                () = self.position.woken.notified() => {}
-                () = sleep_until(self.deadline.min(Instant::now() + left)) => {}
-            }
-        }
-        Continue(true)
     }
 
     /// Also returns the votes on each key, except for a permit.

@@ -8,12 +8,14 @@ use std::time::Duration;
 use support::contention::{Contention, Mode, PROBE_INTERVAL, Request};
 
 use super::{Harm, Judge, MAX_DELAY};
-use crate::routine::journal::Hold;
+use crate::routine::journal::{Hold, Reply};
 use crate::routine::periods::{Period, overlap};
 use crate::sites::findings::listing;
 
 /// For how long a new proxy may not know of a queue.
 const NEW_PROXY: Duration = Duration::from_secs(1);
+/// "If a lock stays free for 250 ms while its first waiters disconnect, a later one may pass the others."
+const STALL: Duration = Duration::from_millis(250);
 
 impl Judge<'_> {
     pub(super) fn contention(&mut self, request: &Request) {
@@ -53,7 +55,7 @@ impl Judge<'_> {
             let pair = [waiter.clone(), later.clone()];
             let history = Contention { requests: &pair, probes: &constant_probes(&pair, round_trip) };
             self.verdict.ordered_pairs += history.ordered_pairs().count();
-            if history.overtaken().is_empty() {
+            if history.overtaken().is_empty() || self.follows_stall(later, round_trip) {
                 continue;
             }
 
@@ -63,6 +65,23 @@ impl Judge<'_> {
                 return self.check(Harm::Overtaken, &during, &pair, |history| !history.overtaken().is_empty());
             }
         }
+    }
+
+    /// Whether the lock had stayed free shortly before `later` was granted, after a waiter had disconnected.
+    fn follows_stall(&self, later: &Request, round_trip: Duration) -> bool {
+        let capacity = if let Mode::Permits(permits) = later.mode { permits } else { 1 };
+        let recent = later.answered.saturating_sub(MAX_DELAY)..later.answered;
+        let has_quitter = self.lock.calls.iter().any(|it| it.reply == Reply::GaveUp && recent.contains(&it.during.end));
+
+        // Its proxy learns of another's grant only by the next read, and an attempt takes up to four round trips.
+        let earliest = later.answered.saturating_sub(STALL + 8 * round_trip);
+        let mut ends =
+            successors(Some(earliest), |at| Some(*at + PROBE_INTERVAL)).take_while(|at| *at < later.answered);
+        let was_free_until = |end: Duration| {
+            let holds = |hold: &&Hold| hold.request.answered < end && end < hold.until + STALL;
+            self.lock.holds.iter().filter(holds).count() < capacity
+        };
+        has_quitter && ends.any(was_free_until)
     }
 
     fn check(&mut self, harm: Harm, during: &Period, requests: &[Request], fails: impl Fn(Contention<'_>) -> bool) {
