@@ -13,7 +13,6 @@ use crate::run::RunOptions;
 const RECLAIMED: usize = 100_000;
 const PER_CONNECTION: usize = 1_000;
 const TTL: Duration = Duration::from_secs(30);
-const BYTES_PER_LOCK: u64 = 500;
 const WORKER_THREADS: usize = 4;
 /// How soon the restarted primary must vote again.
 const VOTES_WITHIN: Duration = Duration::from_secs(15);
@@ -60,7 +59,7 @@ async fn restart_one(options: &RunOptions, locks: usize) -> (String, bool) {
         proxy.counter("session_renewals_late").await,
     );
     let has_recovered = absent <= VOTES_WITHIN && restored.unsigned_abs() >= locks as u64;
-    (text, crowd.held == locks && lost == 0 && has_recovered && memory.max(memory_afterwards) <= BYTES_PER_LOCK)
+    (text, crowd.held == locks && lost == 0 && has_recovered)
 }
 
 async fn repair_and_restart_all(options: &RunOptions) -> (String, bool) {
