@@ -4,11 +4,15 @@
   <groupId>redlock-proxy</groupId>
   <artifactId>redlock-proxy-client</artifactId>
   <version>0.4.0</version>
+  <name>redlock-proxy-client</name>
   <description>Self-renewing locks and leader election on redlock-proxy</description>
   <licenses>
-    <license><name>MIT</name></license>
-    <license><name>Apache-2.0</name></license>
+    <license><name>MIT</name><url>https://opensource.org/license/mit</url></license>
+    <license><name>Apache-2.0</name><url>https://www.apache.org/licenses/LICENSE-2.0</url></license>
   </licenses>
+  <developers>
+    <developer><name>The redlock-proxy developers</name></developer>
+  </developers>
 
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
@@ -84,4 +88,24 @@
       </plugin>
     </plugins>
   </build>
+
+  <profiles>
+    <!-- Maven Central requires these two jars. Other builds would only be slower with them. -->
+    <profile>
+      <id>central</id>
+      <build>
+        <plugins>
+          <plugin>
+            <artifactId>maven-source-plugin</artifactId>
+            <version>3.3.1</version>
+            <executions><execution><goals><goal>jar-no-fork</goal></goals></execution></executions>
+          </plugin>
+          <plugin>
+            <artifactId>maven-javadoc-plugin</artifactId>
+            <executions><execution><goals><goal>jar</goal></goals></execution></executions>
+          </plugin>
+        </plugins>
+      </build>
+    </profile>
+  </profiles>
 </project>
