@@ -115,6 +115,15 @@ fn nobody_passes_a_patient_waiter_at_the_end_of_a_long_hold() {
     }
 }
 
+/// Only the first key has stalled. The oracles check the order at the second.
+#[test]
+fn a_waiter_for_several_keys_passes_nobody_at_a_busy_key() {
+    let patient = Client { lock: 1, wait: 30_000, hold: (10, 10), pause: (0, 0), ..POLLER };
+    let several = Client { more_locks: 1, owner: Some(10_000), ..QUITTER };
+    let crowds = [stream(QUITTER, START..END, 20), stream(several, START + 10..END, 20), workers(patient, 6)];
+    assert!(play(&sites(60, crowds)).held() > 30);
+}
+
 #[test]
 fn writers_that_give_up_do_not_starve_readers() {
     let reader = Client { kind: Kind::Shared, owner: Some(1_000), ..REQUEST };

@@ -187,7 +187,8 @@ impl World {
             grants.into_iter().any(|it| {
                 // A rival that it cannot know of yet may take a permit between this request's read and its attempt.
                 let holder = self.ledger.request_of(*it);
-                let is_unknown = later.asked <= holder.asked + holder.tolerance(later);
+                // One without `WAIT` is in no queue, however long it has been trying.
+                let is_unknown = holder.client.wait == 0 || later.asked <= holder.asked + holder.tolerance(later);
                 let known_at = holder.answered.saturating_add(if is_unknown { later.round_trip } else { 0 });
                 self.ledger.grants[*it].is_relied_on(self.now) && known_at < grant.started
             })
@@ -219,7 +220,7 @@ impl World {
                 Excuse::YoungProxy,
             ),
             (free_permits > waiters, Excuse::SparePermits),
-            (self.follows_stall(later, grant.started), Excuse::Stalled),
+            (self.follows_stall(later, waiter, grant.started), Excuse::Stalled),
             (is_remote && (waiter.is_troubled || later.is_troubled), Excuse::ProxyInTrouble),
             (may_have_old_place, Excuse::ProxyInTrouble),
         ])
@@ -229,13 +230,13 @@ impl World {
             .filter(|it| is_remote && matches!(it, Excuse::ReplacedServers | Excuse::QuarantineOff)))
     }
 
-    /// Whether a lock of `later` had stayed free shortly before its attempt `started`, after a waiter had disconnected.
-    fn follows_stall(&self, later: &Request, started: Ms) -> bool {
+    /// Whether a lock of `waiter` had stayed free shortly before the attempt of `later`, and a client had disconnected.
+    fn follows_stall(&self, later: &Request, waiter: &Request, started: Ms) -> bool {
         let capacity = if later.client.kind == Kind::Permit { later.client.permits().into() } else { 1 };
-        // Its proxy learns of another's grant only by the next read.
+        // Its proxy may learn of another's grant only by the next read.
         let earliest = started.saturating_sub(STALL + 4 * later.round_trip);
 
-        later.client.locks().any(|lock| {
+        waiter.client.locks().any(|lock| {
             let rivals = || self.ledger.requests_for(lock).map(|(_, it)| it);
             let has_quit = |it: &Request| it.has_left && it.answered <= started && started < it.answered + 3_000;
             let was_free_until = |until: Ms| {

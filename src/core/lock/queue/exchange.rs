@@ -250,6 +250,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         }
 
         notice.departures.iter().for_each(|departure| line.note_departure(*departure, self.context.now));
+        if notice.is_held || notice.has_granted {
+            line.stall.reset();
+        }
         if notice.is_held && !name.is_semaphore {
             line.handle_remote_grant(&mut self.context);
         }

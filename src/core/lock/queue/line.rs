@@ -291,7 +291,6 @@ impl<E: Clone> Line<E> {
 
     /// Handles another proxy's report that its waiter has got the lock exclusively.
     pub(super) fn handle_remote_grant(&mut self, context: &mut Context) {
-        self.stall.reset();
         let head = self.head();
         if self.remote.as_mut().is_some_and(|remote| remote.has_moved_up(head, context.now)) {
             self.vacancy.handle_grant(None, Moment::END, context);

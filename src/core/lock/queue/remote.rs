@@ -91,6 +91,7 @@ impl Remote {
     }
 
     pub(super) fn handle_grant(&mut self, by: &HeldBy) {
+        self.roster.note_served();
         self.streak.grants = self.streak.grants.saturating_add(1);
         if matches!(by, HeldBy::Record(_)) {
             self.roster.handle_grant();

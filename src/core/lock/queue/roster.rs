@@ -208,6 +208,11 @@ impl Roster {
         self.is_released = false;
     }
 
+    /// Records that a waiter of this proxy has been served, in any mode.
+    pub(super) fn note_served(&mut self) {
+        self.next.has_granted = true;
+    }
+
     /// Records a release through any proxy.
     pub(super) fn handle_release(&mut self, now: Moment) {
         self.next.is_held = false;

@@ -8,7 +8,7 @@
 use core::time::Duration;
 
 use super::exchange::{Chore, Context};
-use super::line::{Line, Prospect};
+use super::line::Prospect;
 use super::vacancy::{Finding, HeldBy};
 use super::{Access, Name, Queues, State, Waiter, WaiterId};
 use crate::lock::{Arrival, Moment};
@@ -49,6 +49,10 @@ impl Stall {
     /// Handles a grant, a release, or the last waiter's departure.
     pub(super) fn reset(&mut self) {
         self.watch = None;
+    }
+
+    fn has_stalled(&self) -> bool {
+        self.watch.as_ref().is_some_and(|watch| watch.probes >= PROBES_NEEDED)
     }
 
     pub(super) fn probe_at(&self) -> Moment {
@@ -96,7 +100,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     /// Follows every change of a line.
     pub(super) fn choose_passing(&mut self, name: &Name) {
         let Some(stall) = self.lines.get_mut(name).map(|line| &mut line.stall) else { return };
-        let has_stalled = stall.watch.as_ref().is_some_and(|watch| watch.probes >= PROBES_NEEDED);
+        let has_stalled = stall.has_stalled();
 
         // A new waiter may be busy with a take-over until after the next has joined.
         stall.passing = stall.passing.filter(|id| match self.waiters.get(id).map(|waiter| waiter.state) {
@@ -122,11 +126,15 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         // The first waiter is about to leave. A grant that crosses its client's disconnect blocks the lock for a ttl.
         let lead_needed = now.since(waiter.joined_at).min(AMPLE_LEAD);
         let has_time = listed.arrival > line.earliest_arrival(now)?.after(lead_needed);
-        let is_held = |line: &Line<E>| line.vacancy.prospect(listed.access, 0, 0, now) == Prospect::Held;
 
+        // It passes nobody in the lines of its other keys, unless those have stalled too.
+        let is_open = |name| match self.lines.get(name).filter(|line| line.stall.has_stalled()) {
+            Some(line) => line.vacancy.prospect(listed.access, 0, 0, now) != Prospect::Held,
+            None => matches!(self.prospect(name, waiter.rank), Prospect::Free(_)),
+        };
         let may_attempt = matches!(waiter.state, State::Asleep | State::Awake)
             && line.paused_until <= now
-            && !self.lines_of(&waiter.names).any(is_held)
+            && waiter.names.iter().all(is_open)
             && !self.context.has_older_writer_before(name, listed);
         (has_time && may_attempt).then_some(waiter.rank.id)
     }
