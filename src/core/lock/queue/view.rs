@@ -8,6 +8,7 @@ use super::line::Obstacle;
 use super::notice::Listed;
 use super::vacancy::{HeldBy, SeenHolder};
 use super::{Queues, Rank, WaiterId};
+use crate::limits::WAITERS_LISTED;
 use crate::lock::{Arrival, Moment, Resource};
 
 /// One line, for monitoring.
@@ -31,19 +32,28 @@ impl Rank {
 impl<W: Clone, E: Clone> Queues<W, E> {
     /// Returns the rank of a request that arrives now, and takes no place.
     pub fn newcomer(&mut self, access: Access) -> Rank {
-        let mut rank = Rank::last(access);
-        rank.listed.arrival = self.context.arrival();
-        rank
+        let arrival = self.context.arrival();
+        Rank { listed: Listed { arrival, ..Rank::last(access).listed }, id: WaiterId(arrival.0) }
     }
 
     pub fn rank(&self, id: WaiterId) -> Option<Rank> {
         self.waiters.get(&id).map(|waiter| waiter.rank)
     }
 
+    /// Waiters may have moved since a request was given `rank`. One would then be in its own way, and a newcomer ahead of
+    /// those that joined before it while this proxy's clock lagged.
+    fn current_rank(&self, mut rank: Rank) -> Rank {
+        if let Some(own) = self.rank(rank.id) {
+            return own;
+        }
+        let earlier = self.waiters.range(..rank.id).rev().take(WAITERS_LISTED);
+        rank.listed.arrival = earlier.map(|(_, it)| it.rank.listed.arrival).fold(rank.listed.arrival, Arrival::max);
+        rank
+    }
+
     /// Returns the worst obstacle among a request's keys.
     pub fn obstacle(&self, keys: &[Resource], rank: Rank) -> Obstacle<E> {
-        // A waiter may have moved since it was given `rank`, and would be in its own way.
-        let rank = self.rank(rank.id).unwrap_or(rank);
+        let rank = self.current_rank(rank);
         let mut worst = Obstacle::None;
         for name in keys.iter().map(|key| rank.listed.access.name(key)) {
             let older_writer =
@@ -60,7 +70,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     /// Returns whether another proxy still had an earlier waiter after the request `began`. If not, may call the roll.
     pub fn confirm_waiter(&mut self, keys: &[Resource], rank: Rank, began: Moment) -> bool {
-        let rank = self.rank(rank.id).unwrap_or(rank);
+        let rank = self.current_rank(rank);
         let now = self.context.now;
         let since = began.after(self.context.round_trip);
         for name in keys.iter().map(|key| rank.listed.access.name(key)) {
