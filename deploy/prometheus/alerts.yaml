@@ -116,6 +116,7 @@ groups:
           summary: "Clients of {{ $labels.instance }} have lost locks that they were still using"
 
       # docs/existing-locks.md#warnings explains each counter. Remove `overwritten` if your holders change their value.
+      # Remove `cluster_mode` if the upstream is a cluster, and all lock code has a plain client.
       - alert: RedlockProxyAdoptedLocksUnsafe
         expr: |
           increase(redlock_proxy_adopted_ended_unreleased_total[10m]) > 0

@@ -1,8 +1,8 @@
 //! Pending locks, which move from the upstream to the primaries while their application runs.
 //!
-//! Their lock code is sent to the upstream inside a script, which runs it only if the pattern's *switch* key is unset or
-//! the lock's key exists. Otherwise the code is adopted. After the switch a key can only disappear from the upstream, so
-//! each lock moves exactly once, at a moment at which it is free in both places.
+//! Their lock code is sent to the upstream inside a script, the *guard*, which runs it only if the pattern's *switch* key
+//! is unset or the lock's key exists. Otherwise the code is adopted. After the switch a key can only disappear from the
+//! upstream, so each lock moves exactly once, at a moment at which it is free in both places.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -16,7 +16,29 @@ use crate::{Adopt, Form, Instruction, LockCode, ScriptDigest, glob_matches};
 pub const SWITCH_PREFIX: &[u8] = b"redlock-proxy:switch:";
 
 const DRAGONFLY_FLAGS: &str = "--!df flags=";
+const UNDECLARED_KEYS: &str = "allow-undeclared-keys";
 const GUARD: &str = include_str!("pending.lua");
+
+/// The keys that `adopt switch` sets for a pattern, in each database of the upstream.
+#[derive(Debug, Clone, Copy)]
+pub enum SwitchKey {
+    /// Precedes the switch while a script is unseen. Each proxy then answers one of its calls with `NOSCRIPT`.
+    Scripts,
+    Switch,
+    /// Follows the switch. 0.7's `adopt clear` leaves it, unlike a loss of the upstream's data.
+    Witness,
+}
+
+impl SwitchKey {
+    pub fn of(self, pattern: &[u8]) -> Bytes {
+        let suffix = match self {
+            Self::Scripts => ":scripts",
+            Self::Switch => "",
+            Self::Witness => ":witness",
+        };
+        [SWITCH_PREFIX, pattern, suffix.as_bytes()].concat().into()
+    }
+}
 
 impl Adopt {
     /// Like [`new`](Self::new), with the patterns of `adopt_pending` too.
@@ -51,7 +73,7 @@ impl Adopt {
 
     /// Returns the switch keys of those patterns.
     pub fn switches(&self, key: &[u8]) -> Vec<Bytes> {
-        self.pending_patterns_of(key).map(|pattern| [SWITCH_PREFIX, pattern].concat().into()).collect()
+        self.pending_patterns_of(key).map(|pattern| SwitchKey::Switch.of(pattern)).collect()
     }
 }
 
@@ -78,7 +100,10 @@ impl LockCode {
             vec![switches.len().to_string().into(), known.map_or(0, |index| index + 1).to_string().into(), watched];
         arguments.extend_from_slice(switches);
 
-        let mut script = self.flags_line(form).into_bytes();
+        let flags = self.flags_line(form);
+        // After a global transaction that is read-only, Dragonfly stops freeing expired keys.
+        let avoids_read_only = flags.contains(UNDECLARED_KEYS) && self.is_read_only();
+        let mut script = flags.into_bytes();
         script.extend(guard_lines().flat_map(str::bytes));
         script.extend(b"return {version, state");
         for instruction in &self.instructions {
@@ -101,10 +126,15 @@ impl LockCode {
             }
         }
         script.push(b'}');
-        let is_read_only =
-            matches!(&self.instructions[..], [Instruction::Script(_, call)] if call.access == Access::ReadOnly);
+        let is_read_only = !avoids_read_only
+            && matches!(&self.instructions[..], [Instruction::Script(_, call)] if call.access == Access::ReadOnly);
         let head = [if is_read_only { "EVAL_RO" } else { "EVAL" }.into(), script.into(), keys.len().to_string().into()];
         head.into_iter().chain(keys).chain(arguments).collect()
+    }
+
+    /// Whether the guard needs a global transaction on Dragonfly, which refuses that inside `MULTI`.
+    pub fn has_global_guard(&self) -> bool {
+        self.flags_line(SwitchKeys::Declared).contains(UNDECLARED_KEYS)
     }
 
     /// Returns the first line of that request's script, with the flags of the client's own scripts.
@@ -129,7 +159,7 @@ impl LockCode {
 
         // The switch must be checked atomically with the code, whatever the server's default is.
         flags.retain(|flag| !matches!(*flag, "" | "disable-atomicity"));
-        flags.extend(has_undeclared_keys.then_some("allow-undeclared-keys"));
+        flags.extend(has_undeclared_keys.then_some(UNDECLARED_KEYS));
         format!("{DRAGONFLY_FLAGS}{}\n", Vec::from_iter(flags).join(","))
     }
 

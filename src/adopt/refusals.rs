@@ -4,28 +4,85 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use redlock_core::lock::Owner;
-use redlock_resp::{CommandError, parse_integer};
+use redlock_resp::{CommandError, glob, parse_integer};
 
-use crate::limits::COMPARED_NAMES;
+use crate::limits::{COMPARED_NAMES, COMPARED_SUBSCRIPTIONS};
 use crate::{HeldKey, Instruction, KeyChange, LockCode, shown};
+
+/// A reason to refuse a switch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    Ttl,
+    Expiry,
+    Code,
+    Scripts,
+    Writes,
+    Events,
+    Rights,
+    Databases,
+    Cluster,
+    Upstream,
+    Unchecked,
+}
+
+impl Cause {
+    pub const ALL: [Self; 11] = [
+        Self::Ttl,
+        Self::Expiry,
+        Self::Code,
+        Self::Scripts,
+        Self::Writes,
+        Self::Events,
+        Self::Rights,
+        Self::Databases,
+        Self::Cluster,
+        Self::Upstream,
+        Self::Unchecked,
+    ];
+
+    /// The argument of `adopt switch --accept`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ttl => "ttl",
+            Self::Expiry => "expiry",
+            Self::Code => "code",
+            Self::Scripts => "scripts",
+            Self::Writes => "writes",
+            Self::Events => "events",
+            Self::Rights => "rights",
+            Self::Databases => "databases",
+            Self::Cluster => "cluster",
+            Self::Upstream => "upstream",
+            Self::Unchecked => "unchecked",
+        }
+    }
+}
 
 /// The findings for one pattern.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refusals {
     longest_ttl_ms: u64,
-    causes: BTreeSet<&'static str>,
+    causes: BTreeSet<Cause>,
+    /// The patterns of keys to whose events clients have subscribed.
+    subscriptions: BTreeSet<Vec<u8>>,
+    last_name: Option<Vec<u8>>,
     /// The smallest hashes of the locks' names, each with its database. As in a bottom-k sketch, all proxies keep the same
     /// part of the names.
     names: BTreeSet<(u64, u32)>,
 }
 
 impl Refusals {
+    pub fn note(&mut self, cause: Cause) {
+        self.causes.insert(cause);
+    }
+
     pub fn note_error(&mut self, error: &CommandError) {
         match error {
             // The limit may yet be raised, so the longest ttl decides.
             CommandError::AdoptedTtl { .. } => false,
-            CommandError::AdoptedNoExpiry(_) => self.causes.insert("expiry"),
-            _ => self.causes.insert("code"),
+            CommandError::AdoptedNoExpiry(_) => self.causes.insert(Cause::Expiry),
+            CommandError::NoPermission { .. } => self.causes.insert(Cause::Rights),
+            _ => self.causes.insert(Cause::Code),
         };
     }
 
@@ -34,6 +91,11 @@ impl Refusals {
     }
 
     pub fn note_name(&mut self, name: &[u8], database: u32) {
+        if self.subscriptions.iter().any(|keys| glob::matches(keys, name)) {
+            self.note(Cause::Events);
+        }
+        name.clone_into(self.last_name.get_or_insert_default());
+
         let digest = sha1_smol::Sha1::from(name).digest().bytes();
         self.note_hash(u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default()), database);
     }
@@ -41,7 +103,7 @@ impl Refusals {
     /// Notes one of the [names](Self::names), which may be another proxy's.
     pub fn note_hash(&mut self, hash: u64, database: u32) {
         if self.names.range((hash, 0)..=(hash, u32::MAX)).any(|(_, other)| *other != database) {
-            self.note_two_databases();
+            self.note(Cause::Databases);
         }
         self.names.insert((hash, database));
         if self.names.len() > COMPARED_NAMES {
@@ -49,12 +111,22 @@ impl Refusals {
         }
     }
 
-    pub fn note_save_after_release(&mut self) {
-        self.causes.insert("writes");
-    }
+    /// Notes a subscription to a `channel` or a pattern of channels, if that gets events of the locks of `pattern`.
+    pub fn note_subscription(&mut self, channel: &[u8], pattern: &[u8]) {
+        const EVENTS: [&str; 8] = ["del", "expired", "expire", "set", "new", "hset", "hincrby", "hdel"];
+        let Some(rest) = channel.strip_prefix(b"__key") else { return };
+        let subject = rest.splitn(2, |byte| *byte == b':').nth(1).unwrap_or(b"*");
 
-    pub fn note_two_databases(&mut self) {
-        self.causes.insert("databases");
+        let is_of_event = !rest.starts_with(b"space") && EVENTS.iter().any(|it| glob::matches(subject, it.as_bytes()));
+        let is_of_keys = !rest.starts_with(b"event");
+        let covers_locks = glob::matches(pattern, subject)
+            || glob::matches(subject, pattern)
+            || self.last_name.as_ref().is_some_and(|name| glob::matches(subject, name));
+        if is_of_event || (is_of_keys && covers_locks) {
+            self.note(Cause::Events);
+        } else if is_of_keys && subject.contains(&b'*') && self.subscriptions.len() < COMPARED_SUBSCRIPTIONS {
+            self.subscriptions.insert(subject.to_vec());
+        }
     }
 
     pub fn names(&self) -> impl Iterator<Item = (u64, u32)> {
@@ -63,7 +135,7 @@ impl Refusals {
 
     /// Returns the causes as `adopt switch --accept` names them, if a ttl may be up to `largest_ms`.
     pub fn causes(&self, largest_ms: u64) -> impl Iterator<Item = &'static str> {
-        self.causes.iter().copied().chain((self.longest_ttl_ms > largest_ms).then_some("ttl"))
+        self.causes.iter().copied().chain((self.longest_ttl_ms > largest_ms).then_some(Cause::Ttl)).map(Cause::name)
     }
 }
 
@@ -73,17 +145,27 @@ pub struct DryRun {
     /// The ttl that it sets.
     pub ttl_ms: Option<u64>,
     pub saves_after_release: bool,
+    /// Whether it releases a lock that has never been given an expiry.
+    pub lacked_expiry: bool,
+    releases: bool,
 }
 
 impl LockCode {
     /// Evaluates the code as if it were adopted, on the `state` that pending.lua has found.
     pub fn dry_run(&self, state: &[u8], now_ms: Option<u64>) -> Result<DryRun, CommandError> {
         let mut parts = state.splitn(2, |byte| *byte == b' ');
-        // After SETNX, the key has no expiry yet.
-        let left_ms = parts.next().and_then(parse_integer).map(i64::unsigned_abs);
+        let left_ms = parts.next().and_then(parse_integer);
+        let held = left_ms.zip(parts.next());
         let held =
-            left_ms.zip(parts.next()).map(|(left_ms, it)| HeldKey::by_value(Bytes::copy_from_slice(it), left_ms));
-        let evaluated = self.evaluate(held.as_ref(), now_ms)?;
+            held.map(|(left_ms, value)| HeldKey::by_value(Bytes::copy_from_slice(value), left_ms.unsigned_abs()));
+        let found = self.dry_run_on(held.as_ref(), now_ms)?;
+
+        // The expiry may follow a SETNX at any time before the release.
+        Ok(DryRun { lacked_expiry: left_ms == Some(-1) && found.releases, ..found })
+    }
+
+    pub fn dry_run_on(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<DryRun, CommandError> {
+        let evaluated = self.evaluate(held, now_ms)?;
 
         // Adoption answers this with null instead.
         let is_set_xx = self.name == "set" && self.arguments().any(|word| word.eq_ignore_ascii_case(b"xx"));
@@ -92,6 +174,7 @@ impl LockCode {
         }
 
         let saves_after_release = evaluated.saves_after_release();
+        let releases = evaluated.change == KeyChange::Release;
         let ttl_ms = match evaluated.change {
             KeyChange::Take(value, ttl_ms) | KeyChange::Overwrite(value, ttl_ms) => {
                 Owner::of_value(&value).map(|_| ttl_ms)?
@@ -99,7 +182,7 @@ impl LockCode {
             KeyChange::Renew(ttl_ms) => Some(ttl_ms),
             KeyChange::Nothing | KeyChange::Release | KeyChange::Touch => None,
         };
-        Ok(DryRun { ttl_ms, saves_after_release })
+        Ok(DryRun { ttl_ms, saves_after_release, lacked_expiry: false, releases })
     }
 
     /// Returns the lock's key, and the keys of the scripts.

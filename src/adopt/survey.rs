@@ -94,7 +94,7 @@ pub struct Surveyed {
 pub enum Verdict {
     #[default]
     Accepted,
-    /// A script's text has not passed the proxy, which would answer `NOSCRIPT`.
+    /// A script's text has not passed the proxy.
     Unseen,
     Refused(String),
 }
@@ -135,6 +135,30 @@ impl Survey {
             && let Some(used) = Use::of(head)
         {
             self.note_use(used, request);
+            if used == Use::Delete && head.words > 2 {
+                self.note_deletion(request);
+            }
+        }
+    }
+
+    /// Notes a deletion of several keys, if only some of them may be locks.
+    fn note_deletion(&self, request: &[u8]) {
+        let mut words = Words::of(request);
+        let words =
+            std::iter::from_fn(|| if let NextWord::Word(word) = words.next(SHOWN_BYTES) { Some(word) } else { None });
+        let keys: Vec<_> = words.skip(1).take(WORDS).collect();
+        if !keys.iter().any(|key| self.awaited.remove(key, Use::MixedDelete)) {
+            return;
+        }
+
+        let mut patterns = self.lock();
+        if keys.iter().all(|key| patterns.contains_key(&suggest(key)) || is_named_as_lock(key)) {
+            return;
+        }
+        for key in keys {
+            if let Some(found) = patterns.get_mut(&suggest(&key)) {
+                found.uses.insert(Use::MixedDelete);
+            }
         }
     }
 
@@ -157,6 +181,10 @@ impl Survey {
     /// Notes a call that is lock code on `key`, and stands for this many.
     pub fn note_lock(&self, key: &[u8], call: &RelayedCall<'_>, calls: u32) {
         self.awaited.insert(key);
+        if let Some(value) = call.value_set() {
+            self.awaited.shares_token(key, b"set", &value);
+        }
+
         let number = call.largest_number();
         let is_script =
             !matches!(Words::of(call.request).next(5), NextWord::Word(name) if !name.eq_ignore_ascii_case(b"eval"));
@@ -191,11 +219,16 @@ impl Survey {
     /// Notes a [sampled](Self::sample_script) script if it is unseen, or if its key is listed or may be a lock's.
     pub fn note_script(&self, call: &RelayedCall<'_>, calls: u32) {
         let words = call.words().unwrap_or_default();
-        let [_, _, count, key, ..] = &words[..] else { return };
+        let [_, script, count, key, rest @ ..] = &words[..] else { return };
         if parse_integer(count) < Some(1) || key.len() > SHOWN_BYTES {
             return;
         }
-        let judged = call.judge(key, &words);
+        let mut judged = call.judge(key, &words);
+        let has_one_key = parse_integer(count) == Some(1);
+        if judged.unseen.is_some() && has_one_key && rest.iter().any(|it| self.awaited.shares_token(key, script, it)) {
+            judged.used = Some(Use::Guarded);
+        }
+
         let library = library(key, &words);
         let is_listed = self.lock().contains_key(&suggest(key));
         if is_listed || judged.unseen.is_some() || library == Some("Redisson") || lock_word_in(key).is_some() {
@@ -235,9 +268,13 @@ impl Surveyed {
     /// Returns why the keys may be no locks, unless they were used as locks.
     pub fn doubt(&self) -> Option<&'static str> {
         let has = |used| self.uses.contains(&used);
-        if self.longest_ttl_ms.is_none() {
+        let is_lock = has(Use::Guarded) || self.library.is_some() || is_named_as_lock(&self.example);
+        if self.verdict == Verdict::Unseen {
+            // A pending lock needs no script's text, and the switch checks what is still missing then.
+            (!is_lock).then_some("it gets an unseen script, and may be no lock")
+        } else if self.longest_ttl_ms.is_none() {
             Some("no ttl was seen, and it may be no lock")
-        } else if has(Use::Guarded) || self.library.is_some() || is_named_as_lock(&self.example) {
+        } else if is_lock {
             None
         } else if has(Use::Overwrite) {
             Some("its keys are overwritten, as data is")
@@ -267,6 +304,8 @@ impl Surveyed {
 
         if self.uses.contains(&Use::Data) {
             self.verdict = Verdict::Refused("its keys are used as data, with commands such as INCR or MGET".into());
+        } else if self.uses.contains(&Use::MixedDelete) {
+            self.verdict = Verdict::Refused("its keys are deleted in one command with other keys".into());
         } else if self.unseen.iter().any(|digest| !texts.knows(*digest)) {
             self.verdict = Verdict::Unseen;
         }
@@ -291,6 +330,15 @@ impl RelayedCall<'_> {
             NextWord::Incomplete | NextWord::End => None,
         });
         numbers.take(WORDS).flatten().max().unwrap_or(0)
+    }
+
+    /// Returns the value of a `SET` or a `SETNX`.
+    fn value_set(&self) -> Option<Vec<u8>> {
+        let mut words = Words::of(self.request);
+        let NextWord::Word(name) = words.next(5) else { return None };
+        words.next(0);
+        let NextWord::Word(value) = words.next(SHOWN_BYTES) else { return None };
+        name.to_ascii_lowercase().starts_with(b"set").then(|| value.into_owned())
     }
 
     fn words(&self) -> Option<Vec<Bytes>> {
@@ -321,6 +369,7 @@ impl RelayedCall<'_> {
             if code.instructions.contains(&Instruction::UnknownScript) {
                 return Ok(Judged { unseen: words.get(1).and_then(|it| ScriptDigest::parse(it)), ..Judged::default() });
             }
+            adopt.check_guardable(&code, self.database)?;
             judge_code(&code)
         };
         judge().unwrap_or_else(|error| Judged { verdict: Verdict::Refused(reason(error)), ..Judged::default() })
@@ -398,7 +447,8 @@ fn suggest(key: &[u8]) -> Vec<u8> {
                 let is_hex = word.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-');
                 let separator = word.iter().rposition(|byte| b"-_./#{".contains(byte)).filter(|_| !is_hex);
                 let kept = separator.map_or(if part.len() == key.len() && !is_hex { digit } else { 0 }, |at| at + 1);
-                let resumed = lock_word.filter(|at| *at > digit).unwrap_or(part.len() - usize::from(!is_last));
+                let suffix = lock_word.filter(|at| *at > digit).map(|at| start_of_suffix(part.split_at(at).0));
+                let resumed = suffix.unwrap_or(part.len() - usize::from(!is_last));
                 let kept = if lock_word.is_some_and(|at| (kept..digit).contains(&at)) { digit } else { kept };
                 escape(part.split_at(kept).0, &mut pattern);
                 pattern.push(b'*');
@@ -412,6 +462,13 @@ fn suggest(key: &[u8]) -> Vec<u8> {
         }
     }
     pattern
+}
+
+/// Takes a name up to its word `lock`. Returns where the separator before that word is, which keeps `*_lock` from matching
+/// `block`.
+fn start_of_suffix(start: &[u8]) -> usize {
+    let last = start.iter().enumerate().rfind(|(_, byte)| !byte.is_ascii_alphabetic());
+    last.filter(|(_, byte)| byte.is_ascii_punctuation()).map_or(start.len(), |(at, _)| at)
 }
 
 fn escape(literal: &[u8], pattern: &mut Vec<u8>) {

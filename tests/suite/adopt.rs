@@ -7,6 +7,7 @@ use support::{
 
 use crate::common::{PROXY, from_environment, patient, voters};
 
+mod cluster;
 mod exclusion;
 mod expiry;
 mod faults;

@@ -6,7 +6,7 @@
 //! for a string that names a command, takes the expression after it as the key, and replaces each variable by the
 //! expression last assigned to it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 
@@ -60,10 +60,25 @@ impl KeyTemplate {
         use Lexeme::{Constant, Fixed, Name};
         let lexemes: Vec<Lexeme> = lexemes(text).into_iter().flatten().map(|(lexeme, _)| lexeme).collect();
         let mut variables = HashMap::new();
+        let mut loops_over_keys = HashSet::new();
         let mut templates = Vec::new();
         for start in 0..lexemes.len() {
             match &lexemes[start..lexemes.len().min(start + TEMPLATE_LEXEMES)] {
+                [Fixed(","), Name(name), Fixed("in"), Name(iterator), Fixed("("), Name(table), Fixed(")"), ..]
+                    if table == "KEYS" && (iterator == "ipairs" || iterator == "pairs") =>
+                {
+                    loops_over_keys.insert(name);
+                }
+                // A declaration may shadow a loop's variable.
+                [Fixed("for" | "function" | "local"), rest @ ..] => {
+                    for lexeme in rest.iter().take_while(|it| !matches!(it, Fixed("in" | "=" | ")"))) {
+                        if let Name(name) = lexeme {
+                            loops_over_keys.remove(name);
+                        }
+                    }
+                }
                 [Name(name), Fixed("="), value @ ..] => {
+                    loops_over_keys.remove(name);
                     let is_one_of_several = matches!(lexemes[..start], [.., Fixed("," | ".")]);
                     let parts =
                         if is_one_of_several { vec![NamePart::Unknown] } else { concatenation(value, &variables) };
@@ -73,7 +88,8 @@ impl KeyTemplate {
                     if is_meant(command) =>
                 {
                     let template = Self(concatenation(key, &variables));
-                    let is_declared = matches!(template.0[..], [NamePart::Key(_)]);
+                    let is_declared = matches!(template.0[..], [NamePart::Key(_)])
+                        || matches!(key, [Name(name), Fixed("," | ")"), ..] if loops_over_keys.contains(name));
                     if !is_declared && templates.len() < KEY_TEMPLATES && !templates.contains(&template) {
                         templates.push(template);
                     }

@@ -1,7 +1,9 @@
 //! `redlock-proxy adopt`: lists the locks that could be adopted, and sets or clears the switch of a pending pattern.
 
 mod list;
+mod obstacles;
 mod switch;
+mod upstream;
 
 use std::io;
 use std::time::Duration;

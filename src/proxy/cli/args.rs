@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, value_parser};
 
+use crate::command::adopt;
 use crate::config::{Address, Flag, Sources, URL_VARIABLE};
 use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
 use crate::primary::health::Cause;
@@ -259,7 +260,7 @@ pub enum AdoptAction {
         #[command(flatten)]
         args: SwitchArgs,
         /// Switch although this cause was found; a refusal explains it
-        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = ["ttl", "expiry", "code", "writes", "databases", "unchecked"])]
+        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = adopt::Cause::ALL.map(adopt::Cause::name))]
         accept: Vec<String>,
     },
     /// Delete the switch of a pattern that is no longer pending on any proxy

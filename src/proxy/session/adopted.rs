@@ -2,7 +2,8 @@
 
 mod names;
 mod peers;
-mod pending;
+pub(super) mod pending;
+mod probe;
 pub(super) mod report;
 mod setnx;
 mod switches;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, timeout};
 
 pub(super) use self::names::NameChecks;
 pub(super) use self::peers::Peers;
+pub(super) use self::probe::UpstreamProbe;
 pub(super) use self::setnx::SetnxLocks;
 pub(super) use self::switches::Switches;
 use super::Service;

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
-use super::adopted::{NameChecks, Peers, SetnxLocks, Switches};
+use super::adopted::{NameChecks, Peers, SetnxLocks, Switches, UpstreamProbe};
 use super::objections::Objections;
 use super::upstream::Unblocker;
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::clock::Clock;
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Idiom, LockCode, Refusals, RelayedLock, ScriptDigest, ScriptTexts, Survey, shown};
+use crate::command::adopt::{Adopt, Cause, Idiom, RelayedLock, ScriptDigest, ScriptTexts, Survey, shown};
 use crate::command::{CommandLimits, LockCommand};
 use crate::config::{Config, Limits, Tcp, Users};
 use crate::coordinator::Coordinator;
@@ -117,7 +117,8 @@ impl Service {
         let drain_idle_timeout = config.shutdown_grace / DRAIN_IDLE_FRACTION;
         let scripts = Arc::default();
         let adopt = config.adopt.clone().unwrap_or_default();
-        let switches = Switches::new(&coordinator, &adopt, max_ttl.clone());
+        let probe = UpstreamProbe::new(config.upstream.as_ref(), upstreams.clone());
+        let switches = Switches::new(&coordinator, &adopt, max_ttl.clone(), probe);
         let name = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), server_info.tcp_port);
         Arc::new(Self {
             peers: Peers::new(&coordinator, &counters, &scripts, &switches, adopt, name.clone()),
@@ -262,6 +263,7 @@ pub(super) struct LogOnce {
     refused_write: AtomicBool,
     overwrite: AtomicBool,
     save_after_release: AtomicBool,
+    missing_expiry: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
     /// When a client was last logged as rejected at the connection limit.
@@ -311,6 +313,7 @@ impl Service {
         match lock {
             RelayedLock::Unadopted(_) => self.counters.unadopted_locks.increment(),
             RelayedLock::Undeclared { script, key } => {
+                self.switches.note(key, |refusals| refusals.note(Cause::Code));
                 self.counters.unadopted_scripts.increment();
                 // Some programs generate a new script for each call.
                 if self.counters.unadopted_scripts.value() <= ADOPTED_WARNINGS as u64 {
@@ -373,7 +376,7 @@ impl Service {
 
     /// Logs a script that saves data and releases the lock `key`, and notes it as a cause against a switch.
     pub(super) fn report_save_after_release(&self, key: &[u8]) {
-        self.switches.note(key, Refusals::note_save_after_release);
+        self.switches.note(key, |refusals| refusals.note(Cause::Writes));
         if !self.log_once.save_after_release.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 key = shown(key),
@@ -383,10 +386,21 @@ impl Service {
         }
     }
 
+    /// Likewise for a pending lock that was held without an expiry.
+    pub(super) fn report_missing_expiry(&self, key: &[u8]) {
+        self.switches.note(key, |refusals| refusals.note(Cause::Expiry));
+        if !self.log_once.missing_expiry.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                key = shown(key),
+                "a pending lock had no expiry, and would end early after the switch: give it one; this is logged once"
+            );
+        }
+    }
+
     /// Counts and logs a command or script that the proxy refused to run on an adopted lock. The application may not
     /// report the error: many treat any error as a lock held by another client.
     pub(super) fn report_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
-        if let Some(remedy) = self.count_refusal([key], command, error) {
+        if let Some(remedy) = error.remedy().and_then(|remedy| self.count_refusal([key], command, error, remedy)) {
             tracing::warn!(
                 key = shown(key),
                 error = error.to_string(),
@@ -397,10 +411,13 @@ impl Service {
     }
 
     /// Likewise for a pending lock's code that has run on the upstream, and that adoption would refuse.
-    pub(super) fn report_future_refusal(&self, code: &LockCode, error: &CommandError) {
-        if let Some(remedy) = self.count_refusal(code.keys(), code.name, error) {
+    pub(super) fn report_future_refusal(&self, keys: &[&[u8]], command: &str, error: &CommandError) {
+        let lacks_right = matches!(error, CommandError::NoPermission { .. });
+        let remedy = if lacks_right { Some("add the key to the user's right `lock`") } else { error.remedy() };
+        if let Some(remedy) = remedy.and_then(|remedy| self.count_refusal(keys.iter().copied(), command, error, remedy))
+        {
             tracing::warn!(
-                key = shown(code.resource.as_bytes()),
+                key = keys.first().map(|key| shown(key)),
                 error = error.to_string(),
                 "lock code is refused after the switch: {remedy}; this is logged once for each kind"
             );
@@ -413,8 +430,8 @@ impl Service {
         keys: impl IntoIterator<Item = &'a [u8]>,
         command: &str,
         error: &CommandError,
+        remedy: &'static str,
     ) -> Option<&'static str> {
-        let remedy = error.remedy()?;
         for key in keys {
             self.switches.note(key, |refusals| refusals.note_error(error));
         }

@@ -3,116 +3,147 @@
 //! A script sees only its own database, so a switch is a key in each. It is written with ordinary commands, which the
 //! proxy relays. The primaries get a copy.
 
-use std::collections::{BTreeSet, HashMap};
 use std::io;
 
+use tokio::time::{Instant, sleep};
+
+use super::obstacles::{UNCHECKABLE, explain, has_other_upstream, lacks_pattern, objections};
+use super::upstream::{Databases, key_without_expiry, locks_of, show_scripts};
 use super::{TIMEOUT, entries, report};
 use crate::cli::args::SwitchArgs;
 use crate::cli::failover::Proxies;
-use crate::cli::proxy::{Fields, Proxy, confirm, not_a_proxy, printable, table};
+use crate::cli::proxy::{Fields, Proxy, confirm, printable, table};
 use crate::cli::{Exit, log, print};
-use crate::command::adopt::{Adopt, SWITCH_PREFIX};
-use crate::limits::LISTED_LOCKS_DEFAULT;
+use crate::command::adopt::{Cause, SwitchKey};
+use crate::limits::{SCRIPTS_ASKING_TIME, SCRIPTS_WAIT_TIME, SWITCH_POLL_INTERVAL};
 use crate::protocol::Answer;
-
-/// An upstream that accepts more databases probably ignores `SELECT`.
-const DATABASES: u32 = 65_536;
 
 pub(super) async fn switch(proxies: &mut Proxies, args: &SwitchArgs, accepted: &[String]) -> io::Result<Exit> {
     let pattern = &args.pattern;
-    let key = [SWITCH_PREFIX, pattern.as_bytes()].concat();
-    if !may_switch(proxies, args, &key, accepted).await? {
+    show_scripts(proxies).await?;
+    let databases = &Databases::find(proxies).await?;
+    if !set_on_upstream(proxies, databases, args, accepted).await? {
         return Ok(Exit::NotYet);
     }
 
-    in_each_database(proxies, &[b"SET", &key, b"1"]).await?;
+    databases.run(proxies, &[b"SET", &SwitchKey::Witness.of(pattern.as_bytes()), b"1"]).await?;
     if let Some(reason) = spread(proxies, pattern, accepted).await? {
         log(format_args!("the switch is set on the upstream, but {reason}. Repeat this command before you go on"));
         return Ok(Exit::NotYet);
     }
 
-    let left = locks_left(proxies, pattern).await?;
+    // No lock begins on the upstream any more, so a scan misses none.
+    let left = locks_of(proxies, pattern).await?;
     if left.is_empty() {
         print("The switch is set, and no lock is left on the upstream. Move the pattern to `adopt`, proxy by proxy.\n");
         return Ok(Exit::Done);
     }
     print("The switch is set. Repeat this command until none of these locks is left on the upstream:\n\n");
-    print(&table(["DATABASE", "LOCK"], &Vec::from_iter(left)));
+    let lines: Vec<_> = left.iter().map(|(database, key)| [database.to_string(), printable(key)]).collect();
+    print(&table(["DATABASE", "LOCK"], &lines));
     Ok(Exit::NotYet)
 }
 
-/// Checks the proxies, and asks for confirmation.
-async fn may_switch(proxies: &mut Proxies, args: &SwitchArgs, key: &[u8], accepted: &[String]) -> io::Result<bool> {
-    let mut is_confirmed = args.yes;
-    // A proxy may start during the prompt, so they are checked again after it.
+/// Checks the proxies, asks for confirmation, and returns whether the switch is then set.
+async fn set_on_upstream(
+    proxies: &mut Proxies,
+    databases: &Databases,
+    args: &SwitchArgs,
+    accepted: &[String],
+) -> io::Result<bool> {
+    let pattern = &args.pattern;
+    let key = SwitchKey::Switch.of(pattern.as_bytes());
+    let report = report(proxies, Some(pattern)).await?;
+    show_proxies(&report)?;
+    let all = entries(&report, "proxies")?;
+    let found = databases.run(proxies, &[b"EXISTS", &key]).await?;
+    let unset = found.iter().filter(|it| !matches!(it, Answer::Integer(1))).count();
+
+    // Once locks have moved, only completing the switch is safe.
+    let own = || all.iter().copied().filter(|proxy| !has_other_upstream(*proxy));
+    if unset == 0 || own().any(|proxy| proxy.number("switched") == Some(1)) {
+        return set_unless(proxies, databases, &key, &own().filter_map(lacks_pattern).collect::<Vec<_>>()).await;
+    }
+
+    // The clients can be asked for their scripts, but only after the confirmation.
+    let but_scripts = [accepted, &[Cause::Scripts.name().to_owned()]].concat();
+    let mut obstacles = obstacles_at(&all, &but_scripts);
+    if obstacles.is_empty() && !accepted.iter().any(|it| it == Cause::Expiry.name()) {
+        let remedy = "give the lock one, narrow the pattern if it is data, or pass --accept expiry";
+        let lasting = key_without_expiry(proxies, pattern).await?;
+        obstacles.extend(lasting.map(|key| format!("{} has no expiry: {remedy}", printable(&key))));
+    }
+    if !obstacles.is_empty() {
+        return set_unless(proxies, databases, &key, &obstacles).await;
+    }
+
+    print(UNCHECKABLE);
+    if all.iter().skip(1).any(|proxy| proxy.number("same_upstream").is_none()) {
+        print("Nor could it check that all these proxies have the same upstream.\n");
+    }
+    print(&format!(
+        "\nThis sets {} in {unset} databases of the upstream.\nNew locks then begin on the primaries, and held ones move when \
+         they end. Only stopping their holders undoes that.\n",
+        printable(&key)
+    ));
+    let lacks_scripts = !obstacles_at(&all, accepted).is_empty();
+    if lacks_scripts {
+        print(
+            "First, each proxy answers one call of each unseen script with NOSCRIPT, so that its client resends it.\n",
+        );
+    }
+    if !args.yes && !confirm("Do all clients of these locks use the proxies above, and no others?", "not switched")? {
+        return Ok(false);
+    }
+
+    if lacks_scripts {
+        obstacles = ask_for_scripts(proxies, databases, pattern, accepted).await?;
+    }
+    set_unless(proxies, databases, &key, &obstacles).await
+}
+
+/// Has the clients resend their unseen scripts, and returns the obstacles that are left then.
+async fn ask_for_scripts(
+    proxies: &mut Proxies,
+    databases: &Databases,
+    pattern: &str,
+    accepted: &[String],
+) -> io::Result<Vec<String>> {
+    let key = SwitchKey::Scripts.of(pattern.as_bytes());
+    let ttl_ms = SCRIPTS_ASKING_TIME.as_millis().to_string();
+    databases.run(proxies, &[b"SET", &key, b"1", b"PX", ttl_ms.as_bytes()]).await?;
+
+    let but_scripts = [accepted, &[Cause::Scripts.name().to_owned()]].concat();
+    let deadline = Instant::now() + SCRIPTS_WAIT_TIME;
     loop {
-        let report = report(proxies, Some(&args.pattern)).await?;
-        show_proxies(&report)?;
+        let report = report(proxies, Some(pattern)).await?;
         let all = entries(&report, "proxies")?;
-        let found = in_each_database(proxies, &[b"EXISTS", key]).await?;
-        let unset = found.iter().filter(|it| !matches!(it, Answer::Integer(1))).count();
-
-        // Once locks have moved, only completing the switch is safe.
-        let is_set = unset == 0 || all.iter().any(|proxy| proxy.number("switched") == Some(1));
-        let mut obstacles: Vec<String> = all.iter().filter_map(|proxy| lacks_pattern(*proxy)).collect();
-        if !is_set {
-            obstacles.extend(all.iter().flat_map(|proxy| objections(*proxy, accepted)));
+        let obstacles = obstacles_at(&all, accepted);
+        let is_decided = obstacles.is_empty() || !obstacles_at(&all, &but_scripts).is_empty();
+        if is_decided {
+            databases.run(proxies, &[b"DEL", &key]).await?;
         }
-        for obstacle in &obstacles {
-            log(format_args!("nothing was changed, because {obstacle}"));
+        if is_decided || Instant::now() >= deadline {
+            return Ok(obstacles);
         }
-        if is_set || !obstacles.is_empty() {
-            return Ok(obstacles.is_empty());
-        }
-
-        print(&format!(
-            "This sets {} in {unset} databases of the upstream.\nNew locks then begin on the primaries, and held ones move when \
-             they end. Only stopping their holders undoes that.\n",
-            printable(key)
-        ));
-        if is_confirmed {
-            return Ok(true);
-        }
-        is_confirmed = confirm("Do all clients of these locks use the proxies above, and no others?", "not switched")?;
-        if !is_confirmed {
-            return Ok(false);
-        }
+        sleep(SWITCH_POLL_INTERVAL).await;
     }
 }
 
-fn lacks_pattern(proxy: Fields<'_>) -> Option<String> {
-    let remedy = "add it to `adopt_pending` there, or wait 40 s if it has stopped";
-    proxy.bytes("setting").is_none().then(|| format!("{} lacks the pattern: {remedy}", proxy.text("name")))
+fn obstacles_at(proxies: &[Fields<'_>], accepted: &[String]) -> Vec<String> {
+    let at = |proxy: &Fields<'_>| lacks_pattern(*proxy).map_or_else(|| objections(*proxy, accepted), |it| vec![it]);
+    proxies.iter().flat_map(at).collect()
 }
 
-/// Returns why locks would fail at this proxy after the switch.
-fn objections(proxy: Fields<'_>, accepted: &[String]) -> Vec<String> {
-    let text = |cause: &Answer| if let Answer::Bulk(cause) = cause { Some(printable(cause)) } else { None };
-    let mut causes: Vec<String> = proxy.list("refusals").iter().filter_map(text).collect();
-    if proxy.text("setting") == "adopt_pending" && proxy.number("switched").is_none() {
-        causes.push("unchecked".into());
+/// Sets the switch `key` or prints the obstacles, and returns whether it is set.
+async fn set_unless(proxies: &Proxies, databases: &Databases, key: &[u8], obstacles: &[String]) -> io::Result<bool> {
+    for obstacle in obstacles {
+        log(format_args!("nothing was changed, because {obstacle}"));
     }
-
-    let failure = proxy.bytes("failure").map(|reason| {
-        format!("{} cannot grant locks: {}. See `redlock-proxy primaries`", proxy.text("name"), printable(reason))
-    });
-    causes.iter().filter_map(|cause| explain(proxy, cause, accepted)).chain(failure).collect()
-}
-
-/// Returns what `cause` means and its remedy, unless it is accepted.
-fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Option<String> {
-    let text = match cause {
-        _ if accepted.iter().any(|it| it == cause) => return None,
-        "ttl" => "has seen a ttl above `max_ttl_ms`: raise that on all proxies",
-        "expiry" => "has seen a lock without an expiry, which its log names: give it one and restart that proxy",
-        "writes" => "has seen a script that both saves data and releases: split it and restart that proxy",
-        "databases" => "has seen a name that is locked in two databases: rename one lock and restart the proxies",
-        "unchecked" => "has not answered the check: upgrade it if it is of 0.7, wait 40 s if it has stopped",
-        _ => {
-            "has seen lock code that adoption refuses, such as on two keys: apply the remedy in its log and restart it"
-        }
-    };
-    Some(format!("{} {text}, or pass --accept {cause}", proxy.text("name")))
+    if obstacles.is_empty() {
+        databases.run(proxies, &[b"SET", key, b"1"]).await?;
+    }
+    Ok(obstacles.is_empty())
 }
 
 /// Stores the switch on the primaries, and has every proxy read it. Returns why some proxy may not know it.
@@ -122,7 +153,7 @@ async fn spread(proxies: &mut Proxies, pattern: &str, accepted: &[String]) -> io
     }
 
     let doubt = |proxy: Fields<'_>| match (&*proxy.text("setting"), proxy.number("switched")) {
-        ("adopt_pending", None) => explain(proxy, "unchecked", accepted),
+        ("adopt_pending", None) => explain(proxy, Cause::Unchecked.name(), accepted),
         ("adopt_pending", Some(0)) => Some(format!("{} has not read it on the primaries", proxy.text("name"))),
         _ => lacks_pattern(proxy),
     };
@@ -149,7 +180,10 @@ pub(super) async fn clear(proxies: &mut Proxies, SwitchArgs { pattern, yes, .. }
         return Ok(Exit::NotYet);
     }
     change_on_primaries(proxies, pattern, b"CLEAR").await?;
-    in_each_database(proxies, &[b"DEL", &[SWITCH_PREFIX, pattern.as_bytes()].concat()]).await?;
+    let databases = Databases::find(proxies).await?;
+    for key in [SwitchKey::Scripts, SwitchKey::Witness, SwitchKey::Switch] {
+        databases.run(proxies, &[b"DEL", &key.of(pattern.as_bytes())]).await?;
+    }
     print("The switch is cleared.\n");
     Ok(Exit::Done)
 }
@@ -162,49 +196,4 @@ fn show_proxies(report: &Answer) -> io::Result<Vec<String>> {
     print(&table(["PROXY", "HAS THE PATTERN IN"], &lines));
     print("Proxies of 0.6 or older, and those that may not publish on the primaries, are not seen.\n\n");
     Ok(proxies.iter().map(|proxy| proxy.text("setting")).collect())
-}
-
-/// Returns whether the upstream has this database. A server without `SELECT` has one.
-async fn select(proxy: &mut Proxy, database: u32) -> io::Result<bool> {
-    match proxy.ask(&[b"SELECT", database.to_string().as_bytes()], TIMEOUT).await {
-        Ok(_) => Ok(database < DATABASES),
-        Err(error) if error.to_string().starts_with("ERR ") => Ok(database == 0),
-        Err(error) => Err(error),
-    }
-}
-
-async fn in_each_database(proxies: &Proxies, command: &[&[u8]]) -> io::Result<Vec<Answer>> {
-    let mut proxy = Proxy::connect(proxies.current()).await?;
-    let mut answers = Vec::new();
-    for database in 0.. {
-        if !select(&mut proxy, database).await? {
-            break;
-        }
-        answers.push(proxy.ask(command, TIMEOUT).await?);
-    }
-    Ok(answers)
-}
-
-/// Scans the upstream for the first locks of `pattern`. None begins there after the switch, so a scan misses none.
-async fn locks_left(proxies: &Proxies, pattern: &str) -> io::Result<BTreeSet<[String; 2]>> {
-    let adopt = Adopt::new(vec![pattern.to_owned()], HashMap::new()).unwrap_or_default();
-    let mut proxy = Proxy::connect(proxies.current()).await?;
-    let mut left = BTreeSet::new();
-    for database in 0.. {
-        if !select(&mut proxy, database).await? {
-            break;
-        }
-        let mut cursor = Some(bytes::Bytes::from("0"));
-        while let Some(at) = cursor.filter(|_| left.len() < LISTED_LOCKS_DEFAULT) {
-            let page = proxy.ask(&[b"SCAN", &at, b"MATCH", pattern.as_bytes(), b"COUNT", b"1000"], TIMEOUT).await?;
-            let Answer::Array(page) = page else { return Err(not_a_proxy()) };
-            let [Answer::Bulk(next), Answer::Array(keys)] = &page[..] else { return Err(not_a_proxy()) };
-            for key in keys {
-                let Answer::Bulk(key) = key else { return Err(not_a_proxy()) };
-                left.extend(adopt.matches(key).then(|| [database.to_string(), printable(key)]));
-            }
-            cursor = Some(next.clone()).filter(|next| next != "0");
-        }
-    }
-    Ok(left)
 }

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
+use super::peers::Peer;
 use super::switches::Findings;
-use crate::command::adopt::{Refusals, Surveyed, Verdict};
+use crate::command::adopt::{Cause, Refusals, Surveyed, Verdict};
 use crate::config::User;
 use crate::protocol::Reply;
 use crate::session::Service;
@@ -15,8 +16,18 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
         // One roll call at a time, since every proxy answers it.
         let _turn = service.listing.acquire().await;
         let mut all_names = Refusals::default();
-        for (peer, mut findings) in service.peers.roll_call(&pattern).await {
+        let mut answers = service.peers.roll_call(&pattern).await;
+        check_cluster(&mut answers, service);
+        let own_upstream = answers.first().and_then(|(own, _)| own.upstream.clone());
+        for (peer, mut findings) in answers {
+            let upstreams = own_upstream.as_ref().zip(peer.upstream.as_ref());
+            let is_same = upstreams.and_then(|(own, other)| own.is_same(other));
+            let is_foreign = upstreams.is_some_and(|(own, other)| !own.appears_same(other));
             if let Some(findings) = &mut findings {
+                // A switch does not affect an application that has finished its move.
+                if is_foreign && peer.setting_of(&pattern) == Some("adopt_pending") {
+                    findings.causes.insert(Cause::Upstream.name().to_owned());
+                }
                 compare_names(findings, &mut all_names);
             }
             proxies.push(map([
@@ -25,6 +36,7 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
                 ("switched", findings.as_ref().map_or(Reply::Null, |it| Reply::Integer(it.is_switched.into()))),
                 ("refusals", Reply::Array(findings.iter().flat_map(|it| &it.causes).map(bulk).collect())),
                 ("failure", findings.filter(|it| !it.failure.is_empty()).map_or(Reply::Null, |it| bulk(it.failure))),
+                ("same_upstream", is_same.map_or(Reply::Null, |it| Reply::Integer(it.into()))),
             ]));
         }
     }
@@ -36,6 +48,17 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
         ("max_ttl", number(service.command_limits().max_ttl.as_millis())),
         ("proxies", Reply::Array(proxies)),
     ])
+}
+
+/// Adds a cause if the upstream is a cluster and no proxy has seen a lock, since cluster clients lock on its nodes.
+fn check_cluster(answers: &mut [(Peer, Option<Findings>)], service: &Service) {
+    let has_locks = answers.iter().flat_map(|(_, findings)| findings).any(|findings| !findings.names.is_empty());
+    if let Some((_, Some(own))) = answers.first_mut()
+        && service.counters.upstream_cluster_mode.value() > 0
+        && !has_locks
+    {
+        own.causes.insert(Cause::Cluster.name().to_owned());
+    }
 }
 
 /// Adds a cause if one of a proxy's locks is in another database at an earlier proxy.
@@ -50,7 +73,9 @@ fn entry(pattern: &[u8], found: &Surveyed) -> Reply {
     let (verdict, reason) = match &found.verdict {
         Verdict::Refused(reason) => ("no", &**reason),
         _ if pattern.iter().all(|byte| b"*:".contains(byte)) => ("no", "give the locks a prefix that no data has"),
-        Verdict::Unseen => ("unknown", "a script's text has not passed this proxy, so its calls would get NOSCRIPT"),
+        Verdict::Unseen => {
+            found.doubt().map_or(("yes", "an unseen script is not checked yet"), |doubt| ("unknown", doubt))
+        }
         Verdict::Accepted => found.doubt().map_or(("yes", ""), |doubt| ("unknown", doubt)),
     };
     map([
@@ -65,6 +90,7 @@ fn entry(pattern: &[u8], found: &Surveyed) -> Reply {
         ("library", found.library.map_or(Reply::Null, bulk)),
         ("adoptable", bulk(verdict)),
         ("reason", bulk(reason)),
+        ("unseen", Reply::Integer((found.verdict == Verdict::Unseen).into())),
     ])
 }
 

@@ -1,6 +1,6 @@
 //! Lock code that works on an upstream works there while it is pending.
 
-use support::{Cluster, Feature, Fleet, Kind, Value};
+use support::{Cluster, Feature, Fleet, Kind, ServerOptions, Value};
 
 use super::{RELEASE, adopt, pending, relaying, release, run, take};
 use crate::common::{ended, patient, start};
@@ -92,5 +92,51 @@ async fn a_script_that_was_loaded_once_outlives_a_rolling_restart() {
     }
     for proxy in proxies.iter().rev() {
         assert_eq!(proxy.command(&["EVALSHA", &digest, "1", "lock:a", "me"]).await, Value::Integer(0));
+    }
+}
+
+#[tokio::test]
+async fn cluster_clients_prevent_the_switch() {
+    let kind = Kind::any_with(Feature::ClusterBus);
+    let (primaries, upstream) = tokio::join!(Fleet::start(kind, 1), Cluster::start(kind, 1, 0));
+    let options = patient(primaries.addresses()).set("upstream", upstream.address(0));
+    let proxy = start(options.set("adopt_pending", "lock:*")).await;
+    for commands in ["", "WATCH lock:a; MULTI; SET lock:a me NX EX 5; DEL lock:a; EXEC; CLUSTER SLOTS"] {
+        run(&proxy, commands).await;
+        assert!(adopt(&proxy, "switch lock:* --yes", 1).await.contains("--accept cluster"));
+    }
+}
+
+#[tokio::test]
+async fn a_script_that_selects_its_own_database_moves() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    run(&proxy, "EVAL OWN 1 lock:a 0; DEL lock:a; SELECT 2; EVAL OWN 1 lock:b 2").await;
+    assert!(adopt(&proxy, "switch *lock:* --yes", 1).await.contains("The switch is set."));
+
+    run(&proxy, "EVAL OWN 1 lock:a 0").await;
+    assert!(take(&proxy, "lock:a", "you").await.is_null() && !fleet[3].exists("lock:a").await);
+    let elsewhere = "redis.pcall('select', 2) return redis.call('setnx', KEYS[1], 'you')";
+    assert!(proxy.command(&["EVAL", elsewhere, "1", "lock:b"]).await.is_error());
+}
+
+#[tokio::test]
+async fn a_script_that_ran_on_a_pending_lock_is_known_by_its_digest() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let digest = super::digest(&fleet[0], RELEASE).await;
+    run(&proxy, &format!("EVAL RELEASE 1 lock:a me; EVALSHA {digest} 1 data me")).await;
+}
+
+#[tokio::test]
+async fn a_script_reaches_undeclared_keys_if_the_upstream_allows_that() {
+    let flags = (Kind::any() == Kind::Dragonfly).then(|| "--default_lua_flags=allow-undeclared-keys".to_owned());
+    let options = ServerOptions { arguments: Vec::from_iter(flags), ..ServerOptions::default() };
+    let fleet = Fleet::start_with(Kind::any(), 4, options).await;
+    let proxy = start(pending(&fleet)).await;
+    run(&proxy, "RPUSH names other").await;
+    for names in ["ARGV", "redis.call('lrange', KEYS[2], 0, -1)"] {
+        let script = format!("for _, key in ipairs({names}) do return redis.call('exists', key) end");
+        assert_eq!(proxy.command(&["EVAL", &script, "2", "lock:a", "names", "other"]).await, Value::Integer(0));
     }
 }

@@ -1,5 +1,7 @@
 //! `adopt switch` checks every proxy first, and its switch outlasts the upstream's data.
 
+use std::time::Instant;
+
 use futures_util::future::join_all;
 use support::{Feature, Fleet, Kind, Proxy, Value, eventually};
 
@@ -11,7 +13,7 @@ const SWITCH: &str = "switch *lock:* --yes";
 #[tokio::test]
 async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is_accepted() {
     // The pattern, the cause, and the commands through the second proxy.
-    const CASES: [(&str, &str, &str); 8] = [
+    const CASES: [(&str, &str, &str); 14] = [
         ("a:*", "expiry", "SET a:1 me NX; DEL a:1"),
         ("b:*", "code", "EVAL BOTH 2 b:1 c:1; DEL b:1 c:1"),
         ("c:*", "code", ""),
@@ -20,13 +22,19 @@ async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is
         ("f:*", "databases", "SET f:1 me NX PX 1; SELECT 1; SET f:1 me NX PX 1"),
         ("g:*", "databases", "SELECT 1; SET g:1 me NX PX 1"),
         ("h:*", "writes", "SET h:1 me NX EX 50; EVAL SAVE 2 h:1 state"),
+        ("i:*", "expiry", "SETNX i:1 me; DEL i:1"),
+        ("j:*", "events", "SUBSCRIBE __keyspace@0__:j:1"),
+        ("*:k", "events", "SET app:k me NX PX 1; PSUBSCRIBE __key*__:app:*"),
+        ("l:*", "code", "MULTI; DEL result l:1; EXEC"),
+        ("m:*", "code", "WATCH m:1; MULTI; SET result 1; EXEC"),
+        ("n:*", "code", "EVAL OWN 1 n:1 1"),
     ];
     let fleet = Fleet::start(Kind::any(), 4).await;
     let options = relaying(&fleet).set("adopt_pending", CASES.map(|(pattern, ..)| pattern).join(","));
     let (first, second) = (start(options.clone()).await, start(options).await);
     run(&first, "SET g:1 me NX PX 1").await;
     join_all(CASES.map(|(.., commands)| run(&second, commands))).await;
-    assert_eq!(second.counter("adopted_refused").await, 4);
+    assert_eq!(second.counter("adopted_refused").await, 7);
     second.wait_for_log("refused after the switch: give the lock an expiry").await;
 
     for (pattern, cause, _) in CASES {
@@ -49,12 +57,18 @@ async fn ordinary_locks_and_one_dead_primary_prevent_no_switch() {
         "SET lock:a me NX EX 30; EVAL ADD 1 lock:a 20000; WATCH lock:a; MULTI; DEL lock:a; EXEC",
         "EVAL ENTER 1 lock:h me 50000; HINCRBY lock:h me 1; EVAL LEAVE 1 lock:h me; EVAL LEAVE 1 lock:h me",
         "SELECT 1; GET lock:a; SET lock:b me NX EX 5; DEL lock:b; SET page text NX EX 9000",
+        "MULTI; SETNX lock:c me; INCR visits; EXPIRE lock:c 5; EXEC; DEL lock:c lock:d",
+        "WATCH lock:a; WATCH lock:a; MULTI; DEL lock:a; PUBLISH free a; EXEC; WATCH page; MULTI; DEL page; EXEC",
+        "MULTI; HINCRBY lock:h me 1; EXPIRE lock:h 5; EXEC; DEL lock:h",
+        "PSUBSCRIBE __keyspace@0__:session:* __keyevent@0__:lpush lock:*",
     ] {
         run(&first, commands).await;
         run(&second, commands).await;
     }
+    first.command(&["CLUSTER", "SLOTS"]).await;
+    assert!(first.command(&["EVALSHA", &"1".repeat(40), "1", "lock:a"]).await.is_error_with("NOSCRIPT"));
     fleet[0].kill();
-    adopt(&first, SWITCH, 0).await;
+    assert!(adopt(&first, SWITCH, 0).await.contains("cannot check"));
 }
 
 #[tokio::test]
@@ -84,7 +98,13 @@ async fn there_is_no_success_while_a_proxy_does_not_answer() {
     let (first, second) = (start(pending(&fleet)).await, start(pending(&fleet)).await);
     run(&first, "RLOCKS ADOPTION *lock:*").await;
     second.pause();
+    let began = Instant::now();
     assert!(adopt(&first, SWITCH, 1).await.contains("--accept unchecked"));
+    let waited = began.elapsed();
+
+    let began = Instant::now();
+    run(&first, "RLOCKS ADOPTION *lock:*").await;
+    assert!(began.elapsed() < waited * 3 / 4, "the silent proxy was awaited again");
 
     run(&first, "RLOCKS ADOPTION *lock:* SWITCH").await;
     assert!(adopt(&first, SWITCH, 1).await.contains("Repeat this command before you go on"));
@@ -153,4 +173,78 @@ async fn a_client_that_may_not_write_the_switch_on_the_upstream_cannot_set_it() 
     assert!(client.call(&["RLOCKS", "ADOPTION", "*lock:*", "SWITCH"]).await.is_error_with("NOPERM"));
     run(&proxy, "RLOCKS ADOPTION *lock:*; SET lock:a me NX EX 50").await;
     assert!(fleet[3].exists("lock:a").await);
+}
+
+#[tokio::test]
+async fn a_held_lock_without_an_expiry_prevents_the_switch() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    run(&proxy, "SELECT 3; SETNX lock:leader me").await;
+    assert!(adopt(&proxy, SWITCH, 1).await.contains("lock:leader has no expiry"));
+}
+
+#[tokio::test]
+async fn a_switch_moves_no_locks_of_another_upstream() {
+    let fleet = Fleet::start(Kind::any(), 5).await;
+    let own = start(pending(&fleet)).await;
+    let other = start(pending(&fleet).set("upstream", fleet[4].address())).await;
+    run(&other, "SET redlock-proxy:switch:*lock:* 1; GET lock:a").await;
+    assert!(adopt(&own, SWITCH, 1).await.contains("--accept upstream"));
+
+    // Only the addresses tell them apart.
+    assert_eq!(fleet[4].command(&["ACL", "SETUSER", "default", "-info"]).await, Value::ok());
+    assert!(adopt(&own, SWITCH, 1).await.contains("--accept upstream"));
+    other.terminate();
+    ended(&other).await;
+
+    let _finished = start(relaying(&fleet).set("upstream", fleet[4].address()).set("adopt", "*lock:*")).await;
+    assert_eq!(fleet[3].command(&["ACL", "SETUSER", "default", "-info"]).await, Value::ok());
+    let _second = start(pending(&fleet)).await;
+    adopt(&own, SWITCH, 0).await;
+}
+
+#[tokio::test]
+async fn a_switch_holds_for_the_replacement_of_its_upstream() {
+    let fleet = Fleet::start(Kind::any(), 5).await;
+    let first = start(pending(&fleet)).await;
+    run(&first, "RLOCKS ADOPTION *lock:* SWITCH; SET lock:a me NX EX 50").await;
+    let replaced = start(pending(&fleet).set("upstream", fleet[4].address())).await;
+    assert!(take(&replaced, "lock:a", "you").await.is_null());
+    replaced.wait_for_log("already switched").await;
+}
+
+#[tokio::test]
+async fn a_switch_holds_for_each_name_of_its_upstream() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let first = start(pending(&fleet)).await;
+    let mut second = start(pending(&fleet).set("upstream", format!("localhost:{}", fleet[3].port()))).await;
+    adopt(&first, SWITCH, 0).await;
+    second.terminate();
+    ended(&second).await;
+
+    fleet[3].flushall().await;
+    second.restart().await;
+    run(&second, "SET lock:a me NX EX 50").await;
+    assert!(!fleet[3].exists("lock:a").await);
+}
+
+/// 0.7 deletes the key in each of the upstream's databases, and nothing else. An eviction deletes some.
+#[tokio::test]
+async fn a_switch_that_an_old_version_has_cleared_stays_cleared() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let mut proxy = start(pending(&fleet)).await;
+    adopt(&proxy, SWITCH, 0).await;
+    let mut direct = fleet[3].connect().await;
+    for (databases, is_cleared) in [(15, false), (16, true)] {
+        proxy.terminate();
+        ended(&proxy).await;
+        for database in 0..databases {
+            direct.call(&["SELECT", &database.to_string()]).await;
+            direct.call(&["DEL", "redlock-proxy:switch:*lock:*"]).await;
+        }
+
+        proxy.restart().await;
+        run(&proxy, "RLOCKS ADOPTION *lock:*; SET lock:a me NX EX 50").await;
+        assert_eq!(fleet[3].exists("lock:a").await, is_cleared);
+    }
 }
