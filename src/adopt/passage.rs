@@ -2,18 +2,19 @@
 //!
 //! Only code on one lock fits into [the guard](crate::pending). Everything else is relayed unchanged.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use redlock_resp::CommandError;
 
 use crate::one_key::OneKey;
-use crate::{Adopt, HeldKey, Instruction, KeyChange, LockCode, ScriptDigest, ScriptTexts};
+use crate::{Adopt, HeldKey, Instruction, LockCode, ScriptDigest, ScriptTexts};
 
 /// What a request on pending keys is.
 pub enum Passage {
     /// Lock code that runs inside the guard.
     Guarded(LockCode),
-    /// Lock code that takes no lock, and that the guard would change: a read, `WATCH`, a deletion of several locks, or a
-    /// declared script.
+    /// Lock code that takes no lock, and that the guard would change: a read, `WATCH`, or a deletion of several locks.
     Unguarded(Vec<LockCode>),
     /// A call of a script whose text the proxy has not seen.
     Unseen(ScriptDigest),
@@ -43,13 +44,12 @@ impl Adopt {
             return Passage::Refused(error);
         }
 
-        let takes = || code.evaluate(None, Some(0)).is_ok_and(|it| it.change != KeyChange::Nothing);
         let is_guarded = match code.instructions.first() {
             Some(Instruction::Command(_)) => !code.is_read_only(),
-            Some(Instruction::Script(_, call)) => !self.scripts.contains_key(&call.digest) || takes(),
+            Some(Instruction::Script(..)) => true,
             Some(Instruction::UnknownScript) => match request.get(1).and_then(|digits| ScriptDigest::parse(digits)) {
                 Some(digest) => return Passage::Unseen(digest),
-                None => false,
+                None => true,
             },
             None => false,
         };
@@ -60,7 +60,7 @@ impl Adopt {
     /// client's `database`.
     pub fn check_guardable(&self, code: &LockCode, database: u32) -> Result<(), CommandError> {
         let lock = code.resource.as_bytes();
-        let [Instruction::Script(lua, call)] = &code.instructions[..] else { return Ok(()) };
+        let [Instruction::Script(_, call)] = &code.instructions[..] else { return Ok(()) };
         if !self.is_pending(lock) {
             return Ok(());
         }
@@ -69,8 +69,7 @@ impl Adopt {
             code.run(&mut OneKey::new(lock, None, Some(0)))?;
         }
 
-        let selects = lua.literals().any(|name| name.eq_ignore_ascii_case(b"select"));
-        if selects && code.is_any_trial(|key| key.selected.iter().any(|number| *number != i64::from(database))) {
+        if code.selected_databases().iter().any(|number| *number != i64::from(database)) {
             let reason = "it selects another database than its connection's, where a pending lock cannot be found";
             return Err(call.digest.refused(lock, reason.to_owned()));
         }
@@ -85,23 +84,27 @@ impl LockCode {
         Some(call.digest)
     }
 
-    /// Whether the code may take a lock that some of the `earlier` code has released.
-    pub fn may_retake<'a>(&self, earlier: impl IntoIterator<Item = &'a Self>) -> bool {
-        let may_be_released = earlier.into_iter().any(|it| it.resource == self.resource && !it.is_read_only());
-        may_be_released && !self.evaluate(None, Some(0)).is_ok_and(|on_free| on_free.change == KeyChange::Nothing)
-    }
-
     /// Returns states that lead through the usual branches: the lock is free, another's, or held by one of the arguments.
     pub fn trial_states(&self) -> impl Iterator<Item = Option<HeldKey>> {
         let holders = [&b"\0another holder"[..]].into_iter().chain(self.arguments());
         [None].into_iter().chain(holders.map(|value| Some(HeldKey::by_value(Bytes::copy_from_slice(value), 0))))
     }
 
-    fn is_any_trial(&self, is_meant: impl Fn(&OneKey<'_>) -> bool) -> bool {
-        self.trial_states().any(|held| {
+    /// Returns the databases that the code selects in those states.
+    pub(crate) fn selected_databases(&self) -> BTreeSet<i64> {
+        let may_select = self.instructions.iter().any(|instruction| match instruction {
+            Instruction::Script(lua, _) => lua.literals().any(|name| name.eq_ignore_ascii_case(b"select")),
+            Instruction::Command(_) | Instruction::UnknownScript => false,
+        });
+        if !may_select {
+            return BTreeSet::new();
+        }
+
+        let selected = self.trial_states().flat_map(|held| {
             let mut key = OneKey::new(self.resource.as_bytes(), held.as_ref(), Some(0));
             let _ = self.run(&mut key);
-            is_meant(&key)
-        })
+            key.selected
+        });
+        selected.collect()
     }
 }

@@ -104,6 +104,10 @@ impl LockCode {
         // After a global transaction that is read-only, Dragonfly stops freeing expired keys.
         let avoids_read_only = flags.contains(UNDECLARED_KEYS) && self.is_read_only();
         let mut script = flags.into_bytes();
+        // The guard must read the script's database, even if a transaction has changed the connection's.
+        if let Some(database) = self.selected_databases().first() {
+            script.extend(format!("redis.pcall('select', '{database}') ").bytes());
+        }
         script.extend(guard_lines().flat_map(str::bytes));
         script.extend(b"return {version, state");
         for instruction in &self.instructions {

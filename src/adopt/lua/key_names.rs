@@ -6,7 +6,7 @@
 //! for a string that names a command, takes the expression after it as the key, and replaces each variable by the
 //! expression last assigned to it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 
@@ -60,14 +60,25 @@ impl KeyTemplate {
         use Lexeme::{Constant, Fixed, Name};
         let lexemes: Vec<Lexeme> = lexemes(text).into_iter().flatten().map(|(lexeme, _)| lexeme).collect();
         let mut variables = HashMap::new();
-        let mut loops_over_keys = HashSet::new();
+        // The variables of the open loops over `KEYS`, each with the depth of its loop's body.
+        let mut loops_over_keys = HashMap::new();
+        let mut depth = 0_usize;
         let mut templates = Vec::new();
         for start in 0..lexemes.len() {
+            match lexemes[start] {
+                Fixed("do" | "function" | "if" | "repeat") => depth += 1,
+                Fixed("end" | "until") => {
+                    depth = depth.saturating_sub(1);
+                    loops_over_keys.retain(|_, body| *body <= depth);
+                }
+                _ => {}
+            }
+
             match &lexemes[start..lexemes.len().min(start + TEMPLATE_LEXEMES)] {
                 [Fixed(","), Name(name), Fixed("in"), Name(iterator), Fixed("("), Name(table), Fixed(")"), ..]
                     if table == "KEYS" && (iterator == "ipairs" || iterator == "pairs") =>
                 {
-                    loops_over_keys.insert(name);
+                    loops_over_keys.insert(name, depth + 1);
                 }
                 // A declaration may shadow a loop's variable.
                 [Fixed("for" | "function" | "local"), rest @ ..] => {
@@ -89,7 +100,7 @@ impl KeyTemplate {
                 {
                     let template = Self(concatenation(key, &variables));
                     let is_declared = matches!(template.0[..], [NamePart::Key(_)])
-                        || matches!(key, [Name(name), Fixed("," | ")"), ..] if loops_over_keys.contains(name));
+                        || matches!(key, [Name(name), Fixed("," | ")"), ..] if loops_over_keys.contains_key(name));
                     if !is_declared && templates.len() < KEY_TEMPLATES && !templates.contains(&template) {
                         templates.push(template);
                     }

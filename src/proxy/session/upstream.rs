@@ -18,7 +18,7 @@
 //! `requests` feeds requests to the gate, `adopting` handles those on adopted locks, and `barrier` admits local
 //! commands. `moving` switches the client between lines, `replies` inspects the replies, and `close` shuts the
 //! connection down. `deferred` sends the writes that follow a change of an adopted lock, and `pending` relays the
-//! requests on pending keys until the switch, with `switch_watch` and `journal`.
+//! requests on pending keys until the switch, with `queuing`, `switch_watch` and `journal`.
 
 mod adopting;
 mod close;
@@ -27,6 +27,7 @@ mod barrier;
 mod journal;
 mod moving;
 mod pending;
+mod queuing;
 mod replies;
 mod requests;
 mod switch_watch;

@@ -13,6 +13,7 @@ mod comparison;
 mod list;
 mod pending;
 mod switch;
+mod transactions;
 mod unguarded;
 
 /// The fourth server is the upstream.

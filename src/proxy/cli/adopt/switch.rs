@@ -141,7 +141,7 @@ async fn set_unless(proxies: &Proxies, databases: &Databases, key: &[u8], obstac
         log(format_args!("nothing was changed, because {obstacle}"));
     }
     if obstacles.is_empty() {
-        databases.run(proxies, &[b"SET", key, b"1"]).await?;
+        databases.set_together(proxies, key).await?;
     }
     Ok(obstacles.is_empty())
 }

@@ -33,16 +33,28 @@ impl Databases {
         Ok(Self((0..count).map(|number| number.to_string()).collect()))
     }
 
-    /// Runs `command` in each. It is one pipeline, so that a switch is set in all at nearly the same time.
+    /// Runs `command` in each, as one pipeline.
     pub(super) async fn run(&self, proxies: &Proxies, command: &[&[u8]]) -> io::Result<Vec<Answer>> {
         let mut proxy = Proxy::connect(proxies.current()).await?;
         if self.0.len() == 1 {
             return proxy.ask_all(&[command.to_vec()], TIMEOUT).await;
         }
+        Ok(proxy.ask_all(&self.in_each(command), TIMEOUT).await?.into_iter().skip(1).step_by(2).collect())
+    }
 
-        let commands: Vec<Vec<&[u8]>> =
-            self.0.iter().flat_map(|number| [vec![&b"SELECT"[..], number.as_bytes()], command.to_vec()]).collect();
-        Ok(proxy.ask_all(&commands, TIMEOUT).await?.into_iter().skip(1).step_by(2).collect())
+    /// Sets a switch in each, atomically if possible: a relayed script watches one database's, and may select another.
+    pub(super) async fn set_together(&self, proxies: &Proxies, key: &[u8]) -> io::Result<()> {
+        let command: &[&[u8]] = &[b"SET", key, b"1"];
+        if self.0.len() > 1 {
+            // Dragonfly refuses these SELECTs, and those of such a script too. The plain commands report any other error.
+            let transaction = [vec![vec![&b"MULTI"[..]]], self.in_each(command), vec![vec![&b"EXEC"[..]]]].concat();
+            let _ = Proxy::connect(proxies.current()).await?.ask_all(&transaction, TIMEOUT).await;
+        }
+        self.run(proxies, command).await.map(drop)
+    }
+
+    fn in_each<'a>(&'a self, command: &[&'a [u8]]) -> Vec<Vec<&'a [u8]>> {
+        self.0.iter().flat_map(|number| [vec![&b"SELECT"[..], number.as_bytes()], command.to_vec()]).collect()
     }
 }
 

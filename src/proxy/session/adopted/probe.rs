@@ -22,6 +22,8 @@ pub(in crate::session) struct UpstreamProbe {
     name: String,
     /// Whether the upstream has refused a switch key beside another, with `CROSSSLOT`.
     pub(in crate::session) has_slots: AtomicBool,
+    /// Whether a switch has been read, which shows that.
+    pub(in crate::session) has_been_read: AtomicBool,
 }
 
 /// What tells one application's upstream from another's.
@@ -63,6 +65,7 @@ impl UpstreamProbe {
             upstreams,
             name: ScriptDigest::of(parts.join(" ").as_bytes()).to_string(),
             has_slots: AtomicBool::new(false),
+            has_been_read: AtomicBool::new(false),
         }
     }
 
@@ -72,9 +75,13 @@ impl UpstreamProbe {
         if !self.has_slots.load(Ordering::Relaxed) {
             // The second key shows whether there are slots.
             match self.ask(&[b"EXISTS", &switch, &SwitchKey::Witness.of(pattern)], options).await {
-                Some(Answer::Integer(0)) => return Some(false),
+                Some(Answer::Integer(0)) => {
+                    self.has_been_read.store(true, Ordering::Relaxed);
+                    return Some(false);
+                }
                 Some(Answer::Error(error)) if error.starts_with(b"CROSSSLOT") => {
                     self.has_slots.store(true, Ordering::Relaxed);
+                    self.has_been_read.store(true, Ordering::Relaxed);
                 }
                 _ => {}
             }

@@ -25,8 +25,13 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
             let is_foreign = upstreams.is_some_and(|(own, other)| !own.appears_same(other));
             if let Some(findings) = &mut findings {
                 // A switch does not affect an application that has finished its move.
-                if is_foreign && peer.setting_of(&pattern) == Some("adopt_pending") {
+                let is_pending = peer.setting_of(&pattern) == Some("adopt_pending");
+                if is_pending && is_foreign {
                     findings.causes.insert(Cause::Upstream.name().to_owned());
+                }
+                // A proxy of 0.8.0 does not name its upstream.
+                if is_pending && peer.upstream.is_none() {
+                    findings.causes.insert(Cause::Unchecked.name().to_owned());
                 }
                 compare_names(findings, &mut all_names);
             }

@@ -7,7 +7,7 @@
 //! has executed its part, and their replies are interleaved with the upstream's. A lock is therefore released after the
 //! writes that it protects, and not at all if those are discarded.
 //!
-//! Until the switch, a pending lock's commands are not held back, but queued on the upstream inside the guard.
+//! Until the switch, a pending lock's commands are [queued on the upstream](super::queuing) instead, where that is safe.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 
 use super::journal::Role;
 use super::pending::{Way, shows_client_kind, words_in};
+use super::switch_watch::SwitchWatch;
 use super::{InternalRequest, ReadFor, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::adopt::{
     Adopt, Adopted, Cause, ExecElement, LockCode, RelayedCall, RelayedLock, ScriptDigest, ScriptTexts, SwitchKeys,
@@ -23,7 +24,7 @@ use crate::command::adopt::{
 };
 use crate::command::{CommandError, Effect, LockCommand};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES, LOCK_SCRIPT_BYTES};
-use crate::lock::Moment;
+use crate::lock::{Moment, Resource};
 use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Version, Words, encode_request};
 use crate::router::Route;
 use crate::session::Service;
@@ -206,24 +207,17 @@ impl UpstreamRelay {
         self.transaction.as_ref().map_or(&[], |transaction| &transaction.codes)
     }
 
-    /// Whether the open transaction has a guarded command on one of `keys`.
-    pub(super) fn has_guarded(&self, keys: &[Bytes]) -> bool {
-        let mut guarded = self.transaction.iter().flat_map(|it| it.guarded.iter().chain(&it.sent));
-        guarded.any(|code| keys.iter().any(|key| key == code.resource.as_bytes()))
-    }
-
-    /// Whether one of `codes` may take a lock that a guarded command of the open transaction has released.
-    pub(super) fn may_retake(&self, codes: &[LockCode]) -> bool {
-        let guarded = || self.transaction.iter().flat_map(|it| it.guarded.iter().chain(&it.sent));
-        codes.iter().any(|code| code.may_retake(guarded()))
-    }
-
     pub(super) fn check_transaction_capacity(&self, parts: &[LockCode]) -> Result<(), CommandError> {
         self.transaction.as_deref().unwrap_or(&LockTransaction::default()).check_capacity(parts)
     }
 
     /// Queues a pending lock's command in the upstream's transaction, inside the guard.
-    pub(super) fn queue_guarded(&mut self, session: &SessionView<'_>, words: &[Bytes]) -> Result<(), CommandError> {
+    pub(super) fn queue_guarded(
+        &mut self,
+        session: &SessionView<'_>,
+        words: &[Bytes],
+        watch: SwitchWatch,
+    ) -> Result<(), CommandError> {
         let service = session.service;
         let adopt = service.adopt.as_ref().ok_or(CommandError::Syntax)?;
         let codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts);
@@ -232,13 +226,17 @@ impl UpstreamRelay {
         self.note_pending(words, adopt, service);
         self.check_names(std::slice::from_ref(&code), service, service.clock.now());
 
-        let request = service.switches.request_for(&code, SwitchKeys::Declared);
+        // Behind the watch, all guards must find the same switch, even if the proxy has just learned of one.
+        let request = if watch == SwitchWatch::Active {
+            code.for_upstream(&adopt.switches(code.resource.as_bytes()), None, SwitchKeys::Declared)
+        } else {
+            service.switches.request_for(&code, SwitchKeys::Declared)
+        };
         let mut encoded = BytesMut::new();
         encode_request(&request.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut encoded);
         self.internal_requests.extend_from_slice(&encoded);
         self.mode.sent(Effect::None);
-        self.begin_entry(|| Role::Guarded(Box::new(code.clone())));
-        self.record(&encoded);
+        self.record_guard(encoded, &code);
 
         self.transaction.get_or_insert_default().sent = Some(code);
         Ok(())
@@ -466,7 +464,8 @@ impl UpstreamRelay {
                 self.mode.sent_internal();
                 return None;
             }
-            _ if is_relayed => read().and_then(|parts| self.hold_back(parts)),
+            ("publish", [_, channel, message]) if is_relayed => self.hold_back_publish(channel, message),
+            _ if is_relayed => read().and_then(|parts| self.hold_back(parts, service)),
             _ if watched.is_some() => self.take_while_watching(&name, words, adopt.key_in(words), read),
             // The upstream is unreachable, but libraries must be able to load the script that releases their lock.
             ("script", [_, _, text]) => {
@@ -503,11 +502,18 @@ impl UpstreamRelay {
         }
     }
 
-    fn hold_back(&mut self, parts: Vec<LockCode>) -> Result<RelayEvent, CommandError> {
+    /// Holds back a `PUBLISH` in a transaction that watches a pending lock.
+    fn hold_back_publish(&mut self, channel: &[u8], message: &[u8]) -> Result<RelayEvent, CommandError> {
+        let watched = Resource::new(self.watched_pending().ok_or(CommandError::Syntax)?, usize::MAX)?;
+        self.transaction.get_or_insert_default().queue(vec![LockCode::publish(watched, channel, message)])
+    }
+
+    fn hold_back(&mut self, parts: Vec<LockCode>, service: &Service) -> Result<RelayEvent, CommandError> {
         let event = self.transaction.get_or_insert_default().queue(parts.clone())?;
 
         // That is an error which leaves the transaction as it is.
         if parts.iter().all(|code| code.name != "watch") {
+            self.discard_if_split(&parts, service);
             self.begin_entry(|| Role::HeldBack(parts));
         }
         Ok(event)

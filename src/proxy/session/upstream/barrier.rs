@@ -19,7 +19,7 @@ use super::Probe;
 use super::deferred::PendingWrite;
 use super::moving::WaitMark;
 use super::requests::RelayStep;
-use super::switch_watch::Exchange;
+use super::switch_watch::{Exchange, SwitchWatch};
 use super::{LastRequest, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::command::table::{self, LocalCommand};
 use crate::command::{CommandError, Durability, Effect, LeftState, LockCommand, Relayed, Topic};
@@ -44,7 +44,7 @@ pub(super) enum ReadFor {
     /// lock.
     Adopted,
     /// The request is a pending lock's code in a transaction, and is queued on the upstream inside the guard.
-    Guarded,
+    Guarded(SwitchWatch),
     /// The request is a lock command that cannot run in this connection state: in a transaction or subscription, or
     /// while replies are switched off.
     Misplaced(ConnectionState),
@@ -207,7 +207,9 @@ impl UpstreamRelay {
         match purpose {
             ReadFor::Running => self.take_command(session, request),
             ReadFor::Adopted => self.take_lock_code(session, &request.arguments, client.arrival()),
-            ReadFor::Guarded => self.queue_guarded(session, &request.arguments).err().map(RelayEvent::refuse),
+            ReadFor::Guarded(watch) => {
+                self.queue_guarded(session, &request.arguments, watch).err().map(RelayEvent::refuse)
+            }
             ReadFor::Misplaced(state) => self.refuse_misplaced(session, state, request),
             ReadFor::DiscardingTransaction => {
                 self.gate = RequestGate::AwaitingReply(InternalRequest::Discard);

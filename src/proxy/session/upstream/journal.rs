@@ -3,12 +3,17 @@
 //! If the switch then aborts the transaction, the client has not asked for that. So the transaction is queued once more, and its
 //! lock code is held back as if the switch had come first.
 
+use std::collections::BTreeSet;
+
 use bytes::{Bytes, BytesMut};
 
 use super::UpstreamRelay;
 use super::adopting::LockTransaction;
+use super::barrier::database_in;
+use super::pending::Request;
 use super::switch_watch::SwitchWatch;
 use crate::command::adopt::LockCode;
+use crate::limits::ADOPTED_QUEUED;
 use crate::lock::Moment;
 use crate::protocol::Head;
 use crate::session::Service;
@@ -21,8 +26,21 @@ pub(super) struct Journal {
     /// How many more bytes may be recorded.
     capacity_bytes: usize,
     pub(super) watch: SwitchWatch,
+    /// The database in which the transaction has begun, if that is known.
+    database: Option<u32>,
+    queued: QueuedKeys,
     /// When the client's `EXEC` arrived.
     pub(super) arrived: Option<Moment>,
+}
+
+/// The pending keys of the requests that are queued on the upstream.
+#[derive(Default)]
+struct QueuedKeys {
+    known: BTreeSet<Bytes>,
+    /// Whether there may be others.
+    is_partial: bool,
+    /// Whether one of those requests could not be held back.
+    has_refused: bool,
 }
 
 struct Entry {
@@ -33,9 +51,9 @@ struct Entry {
 
 /// What a switch means for a queued request.
 pub(super) enum Role {
-    /// It takes no lock, and is always relayed.
+    /// It has no pending key, and is always relayed.
     Other,
-    /// It runs inside the guard.
+    /// It is queued inside the guard.
     Guarded(Box<LockCode>),
     /// It runs without the guard while these patterns are unset. It has no code if adoption refuses it.
     Unguarded(Vec<Bytes>, Vec<LockCode>),
@@ -56,25 +74,68 @@ impl UpstreamRelay {
     /// Notes a relayed request that begins or ends a transaction, or takes it to another database.
     pub(super) fn note_sequence(&mut self, head: &Head, service: &Service) {
         match (head.word(0), head.words) {
-            (b"multi", 1) => {
-                let is_recorded = !self.client_state.is_watching() && !service.switches.unset().is_empty();
-                let mut journal =
-                    if is_recorded { Journal::new(service.limits.request_bytes) } else { Journal::default() };
-                journal.watch = std::mem::take(&mut self.pending_keys().next_watch);
-                self.pending_keys().journal = Some(journal);
-            }
+            (b"multi", 1) => self.begin_journal(service),
             (b"exec" | b"discard" | b"reset", 1) => {
                 self.end_transaction();
             }
-            // Each database has a switch of its own.
-            (b"select", _) => {
-                if let Some(journal) = self.journal() {
-                    journal.abandon();
-                    journal.watch = SwitchWatch::Refused;
-                }
-            }
+            (b"select", _) => self.note_select(database_in(head.word(1))),
             _ => {}
         }
+    }
+
+    fn begin_journal(&mut self, service: &Service) {
+        let watch = std::mem::take(&mut self.pending_keys().next_watch);
+
+        // The upstream has refused one of the two MULTIs, and either may begin the transaction.
+        if let Some(journal) = self.journal() {
+            journal.abandon();
+            journal.watch = SwitchWatch::Refused;
+            return;
+        }
+
+        let is_recorded = !self.client_state.is_watching() && !service.switches.unset().is_empty();
+        let database = (!self.pending_keys().is_database_unknown).then(|| self.database());
+        self.pending_keys().journal = Some(Journal {
+            entries: is_recorded.then(Vec::new),
+            capacity_bytes: service.limits.request_bytes,
+            watch,
+            database,
+            ..Journal::default()
+        });
+    }
+
+    /// Each database has a switch of its own, and only that of the transaction's first is watched.
+    fn note_select(&mut self, database: Option<u32>) {
+        let pending = self.pending_keys();
+        match &mut pending.journal {
+            None => pending.is_database_unknown = false,
+            Some(journal) if database.is_some() && journal.database == database => {}
+            Some(journal) => {
+                journal.watch = SwitchWatch::Refused;
+                pending.is_database_unknown = true;
+            }
+        }
+    }
+
+    /// Notes that `request` is about to be queued on the upstream.
+    pub(super) fn note_queued(&mut self, request: &Request) {
+        let Some(Journal { queued, .. }) = self.journal() else { return };
+        queued.has_refused |= request.passage.codes().is_empty();
+        queued.is_partial |= request.has_unseen_keys || queued.known.len() > ADOPTED_QUEUED;
+        if !queued.is_partial {
+            queued.known.extend(request.keys.iter().cloned());
+        }
+    }
+
+    /// Whether the open transaction may have queued a request on one of `keys`.
+    pub(super) fn has_queued<'a>(&mut self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
+        self.journal().is_some_and(|it| it.queued.is_partial || keys.any(|key| it.queued.known.contains(key)))
+    }
+
+    /// Whether the open transaction can be discarded and queued again.
+    pub(super) fn can_requeue(&mut self) -> bool {
+        let is_sound = self.mode.is_plain_transaction() && !self.pending_keys().has_queued_error;
+        is_sound && self.journal().is_some_and(|journal| journal.is_complete())
     }
 
     /// Begins the journal's entry for a request, if there is a journal.
@@ -91,14 +152,23 @@ impl UpstreamRelay {
         }
     }
 
-    fn journal(&mut self) -> Option<&mut Journal> {
+    /// Records a guard. Those have limits of their own.
+    pub(super) fn record_guard(&mut self, request: BytesMut, code: &LockCode) {
+        if let Some(entries) = self.journal().and_then(|journal| journal.entries.as_mut()) {
+            entries.push(Entry { request, role: Role::Guarded(Box::new(code.clone())) });
+        }
+    }
+
+    pub(super) fn journal(&mut self) -> Option<&mut Journal> {
         self.pending.as_mut()?.journal.as_mut()
     }
 }
 
 impl Journal {
-    fn new(capacity_bytes: usize) -> Self {
-        Self { entries: Some(Vec::new()), capacity_bytes, ..Self::default() }
+    /// Returns how many more bytes may be recorded, if the transaction has queued lock code and could hold all of it back.
+    pub(super) fn capacity_for_lock_code(&self) -> Option<usize> {
+        let can_hold_back = self.entries.is_some() && !self.queued.known.is_empty() && !self.queued.has_refused;
+        can_hold_back.then_some(self.capacity_bytes)
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -124,31 +194,40 @@ impl Journal {
         self.capacity_bytes = capacity_bytes;
     }
 
-    pub(super) fn requeue(&self, switches: &Switches) -> Requeued {
-        let entries = self.entries.as_deref().unwrap_or_default();
+    pub(super) fn requeue(&mut self, switches: &Switches) -> Requeued {
+        let entries = self.entries.as_deref_mut().unwrap_or_default();
 
-        // The commands on one lock must keep their order, so all lock code is held back if any is.
+        // A lock's commands all go one way, and a command may have several locks.
+        let is_watched = self.watch == SwitchWatch::Active;
         let is_overtaken = entries.iter().any(|entry| match &entry.role {
-            Role::Unguarded(patterns, _) => self.watch != SwitchWatch::Active || !switches.are_unset(patterns),
-            Role::Other | Role::Guarded(_) | Role::HeldBack(_) => false,
+            Role::Unguarded(patterns, _) => !is_watched || !switches.are_unset(patterns),
+            Role::Guarded(code) => !is_watched || switches.is_switched(code.resource.as_bytes()),
+            Role::Other | Role::HeldBack(_) => false,
         });
-
-        // Code that is held back runs inside one guard, so its lock cannot move between two commands.
-        let may_move = |code: &LockCode| is_overtaken || switches.is_switched(code.resource.as_bytes());
+        if is_overtaken {
+            entries.iter_mut().for_each(|entry| entry.role.hold_back());
+            self.queued = QueuedKeys::default();
+        }
 
         let mut requeued = Requeued::default();
         for Entry { request, role } in entries {
             match role {
                 Role::HeldBack(codes) => requeued.hold_back(codes, self.arrived),
-                Role::Unguarded(_, codes) if is_overtaken => requeued.hold_back(codes, self.arrived),
-                Role::Guarded(code) if may_move(code) => {
-                    requeued.hold_back(std::slice::from_ref(&**code), self.arrived)
-                }
                 Role::Guarded(code) => requeued.relay(request, Some(arriving(code, self.arrived))),
                 Role::Other | Role::Unguarded(..) => requeued.relay(request, None),
             }
         }
         requeued
+    }
+}
+
+impl Role {
+    fn hold_back(&mut self) {
+        match self {
+            Self::Guarded(code) => *self = Self::HeldBack(vec![LockCode::clone(code)]),
+            Self::Unguarded(_, codes) => *self = Self::HeldBack(std::mem::take(codes)),
+            Self::Other | Self::HeldBack(_) => {}
+        }
     }
 }
 

@@ -1,13 +1,12 @@
 //! Keeps requests on pending keys unchanged until the switch.
 //!
-//! Code on one lock runs inside the guard, also in a transaction unless the guard needs undeclared keys.
-//! Any other request is relayed as it is, and is counted if adoption would refuse it. If it could take a lock, it runs behind
-//! [a watch on the switch](super::switch_watch). Otherwise it is enough to read the switch first.
+//! Outside a transaction, code on one lock runs inside the guard. Any other request is relayed as it is, and is counted if
+//! adoption would refuse it. If it could take a lock, it runs behind [a watch on the switch](super::switch_watch). Otherwise it
+//! is enough to read the switch first. [`super::queuing`] has the rule for transactions.
 //! Once the switch is known, all requests are read as adopted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::task::JoinHandle;
@@ -15,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::adopting::WATCHED_ALONE;
 use super::journal::{Journal, Role};
 use super::switch_watch::{SwitchWatch, Wrapped, may_take_lock, no_script};
-use super::{ReadFor, RelayStep, RequestGate, SessionView, UpstreamRelay};
+use super::{RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::CommandError;
 use crate::command::adopt::{Adopt, Cause, LockCode, Passage, ScriptDigest, Touch, shown, touches};
 use crate::lock::Moment;
@@ -42,7 +41,7 @@ pub(super) struct PendingKeys {
     /// The patterns whose switches have been read since the client's last input.
     fresh: BTreeSet<Bytes>,
     /// The request that may be relayed, and is yet to be.
-    cleared: Option<Request>,
+    pub(super) cleared: Option<Request>,
     /// The key that the client watches on the upstream.
     watched: Option<Bytes>,
     /// The watch that was begun for the client's next request.
@@ -53,8 +52,10 @@ pub(super) struct PendingKeys {
     pub(super) journal: Option<Journal>,
     /// Whether the upstream has refused a request of the open transaction. Dragonfly then runs later ones immediately.
     pub(super) has_queued_error: bool,
-    /// Whether the open transaction cannot follow its lock to the primaries, and is to be discarded.
-    is_overtaken: bool,
+    /// Whether the open transaction is discarded with the reply of a failed `WATCH`, so that its client repeats it.
+    pub(super) is_overtaken: bool,
+    /// Whether a transaction has had a `SELECT`, which may not have run.
+    pub(super) is_database_unknown: bool,
     /// The lock code that the open transaction has queued without the guard.
     unjudged: Vec<LockCode>,
 }
@@ -68,14 +69,14 @@ enum Lookup {
     Done(Option<bool>),
 }
 
-struct Request {
+pub(super) struct Request {
     /// Those of its keys that match a pattern.
-    keys: Vec<Bytes>,
+    pub(super) keys: Vec<Bytes>,
     /// Whether further keys may lie beyond `limits.request_bytes`.
-    has_unseen_keys: bool,
-    passage: Passage,
+    pub(super) has_unseen_keys: bool,
+    pub(super) passage: Passage,
     /// The patterns whose switches it must not follow, if reading them is not enough.
-    to_watch: Option<Vec<Bytes>>,
+    pub(super) to_watch: Option<Vec<Bytes>>,
 }
 
 impl PendingKeys {
@@ -97,14 +98,15 @@ impl Request {
         Self { keys, has_unseen_keys, passage, to_watch: None }
     }
 
-    /// Returns the patterns whose switches would move its keys, unless one of its keys is or may be adopted.
-    fn patterns(&self, adopt: &Adopt) -> Option<Vec<Bytes>> {
-        if self.has_unseen_keys {
-            return adopt.patterns().is_empty().then(|| adopt.pending_patterns().to_vec());
-        }
-
-        let patterns: BTreeSet<&Bytes> = self.keys.iter().flat_map(|key| adopt.pending_patterns_of(key)).collect();
-        self.keys.iter().all(|key| adopt.is_pending(key)).then(|| patterns.into_iter().cloned().collect())
+    /// Returns the patterns whose switches would move its keys, unless one of its keys is or may be adopted or switched.
+    pub(super) fn unset_patterns(&self, adopt: &Adopt, service: &Service) -> Option<Vec<Bytes>> {
+        let patterns = if self.has_unseen_keys {
+            adopt.patterns().is_empty().then(|| adopt.pending_patterns().to_vec())?
+        } else {
+            let patterns: BTreeSet<&Bytes> = self.keys.iter().flat_map(|key| adopt.pending_patterns_of(key)).collect();
+            self.keys.iter().all(|key| adopt.is_pending(key)).then(|| patterns.into_iter().cloned().collect())?
+        };
+        service.switches.are_unset(&patterns).then_some(patterns)
     }
 }
 
@@ -119,11 +121,11 @@ impl UpstreamRelay {
         session: &SessionView<'_>,
     ) -> Way {
         let is_watched_here = self.transaction.as_ref().is_some_and(|transaction| transaction.watched().is_some());
-        if adopt.pending_patterns().is_empty()
-            || is_watched_here
-            || (touch == Touch::None && self.watched_pending().is_none())
-        {
+        if adopt.pending_patterns().is_empty() || is_watched_here {
             return Way::Adopted;
+        }
+        if touch == Touch::None && self.watched_pending().is_none() {
+            return self.keep_copy_complete(input, head, session).map_or(Way::Adopted, Way::Step);
         }
 
         let pending = self.pending.get_or_insert_default();
@@ -139,7 +141,10 @@ impl UpstreamRelay {
         }
 
         let way = match self.read_pending(adopt, input, head, session) {
-            Ok(request) => self.direct_pending(adopt, request, head, session),
+            Ok(request) if self.mode.state() == ConnectionState::Transaction => {
+                self.direct_queued(adopt, request, head, session)
+            }
+            Ok(request) => self.direct_alone(adopt, request, head, session),
             Err(way) => way,
         };
         // Another client may have shown the switch or a script's text during the lookup, which was then not needed.
@@ -171,7 +176,7 @@ impl UpstreamRelay {
             return Ok(Request::new(keys, has_unseen_keys, passage));
         }
         if !has_unseen_keys && !keys.iter().any(|key| adopt.is_pending(key)) {
-            return Err(Way::Adopted);
+            return Err(if head.word(0) == b"publish" { self.direct_publish(head, session) } else { Way::Adopted });
         }
 
         let has_few_words = head.words <= limits.request_elements as u64;
@@ -236,77 +241,43 @@ impl UpstreamRelay {
         }
     }
 
-    fn direct_pending(&mut self, adopt: &Adopt, mut request: Request, head: &Head, session: &SessionView<'_>) -> Way {
-        let is_queued = self.mode.state() == ConnectionState::Transaction;
-        let is_watching = self.watched_pending().is_some();
+    /// Decides the way of a request outside a transaction.
+    fn direct_alone(&mut self, adopt: &Adopt, mut request: Request, head: &Head, session: &SessionView<'_>) -> Way {
         match &request.passage {
-            Passage::Guarded(_) if !is_queued => return Way::Adopted,
+            Passage::Guarded(_) => return Way::Adopted,
             // The key is watched already.
-            Passage::Unguarded(_) if is_watching && head.word(0) == b"watch" => return Way::Relayed,
+            Passage::Unguarded(_) if self.watched_pending().is_some() && head.word(0) == b"watch" => {
+                return Way::Relayed;
+            }
             _ => {}
         }
+        let Some(patterns) = request.unset_patterns(adopt, session.service) else { return Way::Adopted };
 
         let has_code = !request.passage.codes().is_empty();
-        let is_unguardable = is_queued && !can_queue_guard(&request.passage, session.service);
-        let is_guarded = is_queued && fits_guard(&request.passage) && !is_unguardable;
-        // Queued code may wait for long, and must see a lock that has moved meanwhile.
-        let needs_watch = if has_code { is_queued && !is_guarded } else { may_take_lock(head) };
-
-        // A transaction's commands on one lock must all go the same way, to keep their order.
-        let is_held_back =
-            self.transaction_locks().iter().any(|code| request.keys.iter().any(|key| key == code.resource.as_bytes()));
-        let has_begun_guarded = is_watching || self.has_guarded(&request.keys);
-        let unset = request.patterns(adopt).filter(|patterns| session.service.switches.are_unset(patterns));
-        let may_relay = match unset {
-            _ if is_held_back => Ok(false),
-            _ if is_guarded && self.may_retake(request.passage.codes()) => {
-                self.keep_together(unset.is_none(), session).map(|()| true)
-            }
-            _ if is_guarded && has_begun_guarded => Ok(true),
-            None => Ok(false),
-            Some(patterns) if needs_watch => {
-                let may_relay = if is_queued { self.watch_queued(session) } else { self.may_wrap(&request, session) };
-                request.to_watch = Some(patterns);
-                may_relay
-            }
+        let may_relay = if !has_code && may_take_lock(head) {
+            request.to_watch = Some(patterns);
+            self.may_wrap(&request, session)
+        } else {
             // If the switch cannot be read, code has the guard to fall back on.
-            Some(patterns) => self.read_switches(patterns, session).map(|is_unset| is_unset.unwrap_or(!has_code)),
+            self.read_switches(patterns, session).map(|is_unset| is_unset.unwrap_or(!has_code))
         };
-
-        match (may_relay, &request.passage) {
-            (Err(way), _) => way,
-            (Ok(true), _) if !is_guarded => {
+        match may_relay {
+            Ok(true) => {
                 self.pending_keys().cleared = Some(request);
                 Way::Relayed
             }
-            (Ok(true), _) => Way::Step(self.read_when_settled(session, ReadFor::Guarded)),
-            (Ok(false), _) if is_unguardable && has_begun_guarded => {
-                self.pending_keys().is_overtaken = true;
-                self.mode.poison();
-                Way::Adopted
-            }
-            (Ok(false), _) if !(is_queued && is_watching) => Way::Adopted,
-            _ if !self.can_accept_local(session) => self.wait(),
-            // The upstream's WATCH does not see a lock on the primaries.
-            (Ok(false), Passage::Refused(error)) => Way::Step(self.refuse_unread(session, head, error.clone())),
-            (Ok(false), _) => Way::Step(self.begin_reading(ReadFor::Guarded)),
+            Ok(false) => Way::Adopted,
+            Err(way) => way,
         }
-    }
-
-    /// Prepares a transaction for code that takes a lock which it may have released. After the switch, the guards would move the
-    /// lock between the two, where a rival could take it. Fails while the request must wait.
-    fn keep_together(&mut self, is_switched: bool, session: &SessionView<'_>) -> Result<(), Way> {
-        if is_switched && self.watched_pending().is_some() {
-            self.pending_keys().is_overtaken = true;
-            self.mode.poison();
-            return Ok(());
-        }
-        self.watch_queued(session).map(drop)
     }
 
     /// Returns whether the switches of `patterns` are unset, or `None` if the upstream does not show them. Fails while the
     /// request must wait for that.
-    fn read_switches(&mut self, patterns: Vec<Bytes>, session: &SessionView<'_>) -> Result<Option<bool>, Way> {
+    pub(super) fn read_switches(
+        &mut self,
+        patterns: Vec<Bytes>,
+        session: &SessionView<'_>,
+    ) -> Result<Option<bool>, Way> {
         // Earlier lock code may yet find that its lock has moved.
         if session.in_flight > 0 {
             return Err(self.wait());
@@ -385,12 +356,12 @@ impl UpstreamRelay {
         }
     }
 
-    /// Forgets a transaction. Returns whether it had to be discarded because its watched lock may have moved.
+    /// Forgets a transaction. Returns whether the switch has overtaken it.
     pub(super) fn end_transaction(&mut self) -> bool {
         let Some(pending) = &mut self.pending else { return false };
         pending.journal = None;
         pending.unjudged.clear();
-        std::mem::take(&mut pending.is_overtaken) && pending.watched.is_some()
+        std::mem::take(&mut pending.is_overtaken)
     }
 
     pub(super) fn wait(&mut self) -> Way {
@@ -486,21 +457,6 @@ impl UpstreamRelay {
     pub(super) fn watched_pending(&self) -> Option<&Bytes> {
         self.pending.as_ref()?.watched.as_ref()
     }
-}
-
-/// Whether a queued request is one that the guard can enclose. A read must follow the other commands if the lock moves.
-pub(super) fn fits_guard(passage: &Passage) -> bool {
-    match passage {
-        Passage::Guarded(_) => true,
-        Passage::Unguarded(codes) => matches!(&codes[..], [code] if code.is_read_only() && code.name != "watch"),
-        Passage::Unseen(_) | Passage::Refused(_) => false,
-    }
-}
-
-/// Dragonfly refuses a queued guard with undeclared keys. The first read of a switch shows whether there are slots.
-pub(super) fn can_queue_guard(passage: &Passage, service: &Service) -> bool {
-    let has_slots = service.switches.upstream.has_slots.load(Ordering::Relaxed);
-    !passage.codes().iter().any(|code| has_slots || code.has_global_guard())
 }
 
 /// Reports what adoption would refuse. It evaluates a lock's commands together, so an expiry may follow the write.

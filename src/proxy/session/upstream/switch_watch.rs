@@ -6,13 +6,14 @@
 //! `WATCH` must precede `MULTI`, so there are three [occasions](Occasion) to send it:
 //!
 //! - A request outside a transaction is wrapped in one.
-//! - A client's transaction is discarded at its first such request, and is queued again from a [`Journal`].
+//! - A client's transaction is discarded at its first request on pending keys, and is queued again from a [`Journal`].
 //! - `DISCARD` would end the client's own `WATCH`, so a client that has one gets the switch's before its `MULTI`.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::journal::Journal;
-use super::pending::{Way, can_queue_guard, fits_guard, words_in};
+use super::pending::words_in;
+use super::queuing::can_queue_guard;
 use super::{InternalRequest, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::command::adopt::{Adopt, ScriptDigest, SwitchKey, Touch, touches};
 use crate::command::{CommandError, Effect, LeftState, Relayed, Topic};
@@ -29,7 +30,7 @@ pub(super) enum SwitchWatch {
     Absent,
     /// It watches those that were unset.
     Active,
-    /// The upstream has refused that.
+    /// The upstream has refused that, or the watch does not cover the following requests.
     Refused,
 }
 
@@ -42,8 +43,16 @@ enum Occasion {
     Multi,
     /// The client's transaction is open.
     Queued,
+    /// The client's transaction is open, and is to continue without the watch.
+    HoldingBack,
     /// A switch has aborted the client's transaction, which is to run again.
     Aborted,
+}
+
+impl Occasion {
+    fn discards(self) -> bool {
+        matches!(self, Self::Queued | Self::HoldingBack)
+    }
 }
 
 /// Pipelined requests of the proxy, whose replies are handled together.
@@ -74,33 +83,24 @@ pub(super) enum Wrapped {
 }
 
 impl UpstreamRelay {
-    /// Returns whether the open transaction watches the switches. Fails with the request's way if it must wait for that, or is
-    /// answered here.
-    pub(super) fn watch_queued(&mut self, session: &SessionView<'_>) -> Result<bool, Way> {
-        if !self.can_accept_local(session) || session.in_flight > 0 {
-            return Err(self.wait());
-        }
-
-        // The transaction will not run.
-        if self.mode.is_poisoned() || self.pending_keys().has_queued_error {
-            self.mode.poison();
-            self.gate = RequestGate::Skipping;
-            return Err(Way::Step(RelayStep::Event(RelayEvent::Reply(Reply::Status("QUEUED".into())))));
-        }
-
-        let is_plain = self.mode.is_plain_transaction();
-        let Some(journal) = &self.pending_keys().journal else { return Ok(false) };
-        if journal.watch == SwitchWatch::Absent && journal.is_complete() && is_plain {
-            self.watch_switches(Occasion::Queued, session.service.switches.unset());
-            return Err(Way::Step(RelayStep::Wait));
-        }
-
-        let is_active = journal.watch == SwitchWatch::Active;
-        if is_active {
+    /// Returns whether the open transaction watches the switches. If that is absent, it is being begun.
+    pub(super) fn watch_queued(&mut self, service: &Service) -> SwitchWatch {
+        let watch = self.journal().map_or(SwitchWatch::Refused, |journal| journal.watch);
+        match watch {
+            SwitchWatch::Absent if self.can_requeue() => {
+                self.watch_switches(Occasion::Queued, service.switches.unset())
+            }
+            SwitchWatch::Absent | SwitchWatch::Refused => return SwitchWatch::Refused,
             // The proxy then intercepts its EXEC.
-            self.transaction.get_or_insert_default();
+            SwitchWatch::Active => _ = self.transaction.get_or_insert_default(),
         }
-        Ok(is_active)
+        watch
+    }
+
+    /// Queues the open transaction again, with its lock code held back. No request of the client may be in flight.
+    pub(super) fn hold_all_back(&mut self) -> RelayStep {
+        self.watch_switches(Occasion::HoldingBack, Vec::new());
+        RelayStep::Wait
     }
 
     /// Watches the switches before the `MULTI` at the start of `input`, if that cannot be done later and may be needed.
@@ -114,7 +114,7 @@ impl UpstreamRelay {
             return None;
         }
         let patterns = session.service.switches.unset();
-        if patterns.is_empty() || self.is_guarded_throughout(adopt, input, session.service) {
+        if patterns.is_empty() || self.needs_no_watch(adopt, input, session.service) {
             return None;
         }
 
@@ -129,10 +129,10 @@ impl UpstreamRelay {
         Some(RelayStep::Wait)
     }
 
-    /// Whether `input` has a whole transaction, in which the guard encloses every request that a switch concerns.
-    fn is_guarded_throughout(&self, adopt: &Adopt, mut input: &[u8], service: &Service) -> bool {
+    /// Whether `input` has a whole transaction that has no request on pending keys, or one guarded command on its watched lock.
+    fn needs_no_watch(&self, adopt: &Adopt, mut input: &[u8], service: &Service) -> bool {
         let mut delimiter = RequestDelimiter::new(service.limits.request_bytes);
-        let mut guarded = Vec::new();
+        let mut watched = self.watched_pending();
         while let Advance::Ended(length) = delimiter.advance(input) {
             let (request, rest) = input.split_at(length);
             let Some(words) = words_in(request) else { return false };
@@ -142,20 +142,14 @@ impl UpstreamRelay {
             }
 
             let is_unconcerned = match self.watched_pending() {
-                Some(_) => matches!(&name[..], b"multi" | b"publish"),
+                Some(_) => name == b"multi",
                 None => touches(request, words.len() as u64, |key| adopt.is_pending(key)) == Touch::None,
             };
-            let mut is_guarded = || {
+            let is_guarded = |key: &Bytes| {
                 let passage = adopt.passage(&words, service.limits.key_bytes, &service.scripts, self.database());
-                let is_watched = |key: &Bytes| passage.codes().iter().all(|code| code.resource.as_bytes() == key);
-                let may_retake = passage.codes().iter().any(|code| code.may_retake(&guarded));
-                guarded.extend_from_slice(passage.codes());
-                fits_guard(&passage)
-                    && !may_retake
-                    && can_queue_guard(&passage, service)
-                    && self.watched_pending().is_none_or(is_watched)
+                can_queue_guard(&passage, service) && passage.codes().iter().all(|code| code.resource.as_bytes() == key)
             };
-            if !is_unconcerned && !is_guarded() {
+            if !is_unconcerned && !watched.take().is_some_and(is_guarded) {
                 return false;
             }
             input = rest;
@@ -194,7 +188,7 @@ impl UpstreamRelay {
 
     /// Watches and reads the switches of `patterns`. No request of the client may be in flight.
     fn watch_switches(&mut self, occasion: Occasion, patterns: Vec<Bytes>) {
-        let discards = occasion == Occasion::Queued;
+        let discards = occasion.discards();
         let begins = occasion != Occasion::Multi;
         if discards {
             self.send_for_exchange(&[b"DISCARD"]);
@@ -253,7 +247,7 @@ impl UpstreamRelay {
             self.lines.has_written(line);
         }
 
-        let reads = replies.iter().skip(usize::from(occasion == Occasion::Queued) + 1).step_by(2);
+        let reads = replies.iter().skip(usize::from(occasion.discards()) + 1).step_by(2);
         for (pattern, _) in patterns.iter().zip(reads).filter(|(_, read)| &read[..] == b":1\r\n") {
             service.switches.note_switched(pattern);
         }
@@ -270,8 +264,9 @@ impl UpstreamRelay {
             }
             Occasion::Request => self.abandon(has_begun, error),
             // The client believes that its transaction is open.
-            _ if !has_begun || (occasion == Occasion::Queued && !has_discarded) => return Some(self.lose()),
+            _ if !has_begun || (occasion.discards() && !has_discarded) => return Some(self.lose()),
             Occasion::Queued | Occasion::Aborted => self.requeue(occasion, watch, service),
+            Occasion::HoldingBack => self.requeue(occasion, SwitchWatch::Refused, service),
         }
         None
     }

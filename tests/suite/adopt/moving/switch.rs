@@ -4,9 +4,10 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use support::{Feature, Fleet, Kind, Proxy, Value, eventually};
+use tokio::process::Command;
 
 use super::{adopt, pending, relaying, run, take};
-use crate::common::{PROXY, ended, granted, start, voters};
+use crate::common::{PROXY, ended, former, granted, start, voters};
 
 const SWITCH: &str = "switch *lock:* --yes";
 
@@ -201,6 +202,20 @@ async fn a_switch_moves_no_locks_of_another_upstream() {
     assert_eq!(fleet[3].command(&["ACL", "SETUSER", "default", "-info"]).await, Value::ok());
     let _second = start(pending(&fleet)).await;
     adopt(&own, SWITCH, 0).await;
+}
+
+#[tokio::test]
+async fn a_switch_moves_no_locks_of_an_application_that_awaits_its_upgrade() {
+    let check = Command::new(former()).args(["check", "--primary", "localhost:1"]).output().await.expect("it starts");
+    let has_pending = String::from_utf8_lossy(&check.stdout).contains("adopt_pending");
+    let program = if has_pending { former() } else { PROXY.into() };
+
+    let fleet = Fleet::start(Kind::any(), 5).await;
+    let own = start(pending(&fleet)).await;
+    let other = Proxy::start(program, pending(&fleet).set("upstream", fleet[4].address())).await;
+    voters(&other, 3).await;
+    let refusal = adopt(&own, SWITCH, 1).await;
+    assert!(refusal.contains("--accept upstream") || refusal.contains("--accept unchecked"), "{refusal}");
 }
 
 #[tokio::test]

@@ -128,7 +128,7 @@ async fn what_cannot_watch_the_switch_is_not_relayed() {
     }
 
     let long = format!("MULTI; SET data {}", "x".repeat(20_000));
-    for commands in ["AUTH no-watch secret", "AUTH no-multi secret", "WATCH data", "MULTI; SELECT 0", &long] {
+    for commands in ["AUTH no-watch secret", "AUTH no-multi secret", "WATCH data", "MULTI; SELECT 1", &long] {
         let mut client = open(&proxy, commands).await;
         assert!(client.call(&["INCR", "lock:a"]).await.is_error(), "{commands:.30}");
         assert!(!client.call(&["SADD", "lock:set", "member"]).await.is_error(), "{commands:.30}");
