@@ -68,6 +68,7 @@ async fn transactions_on_pending_locks_run_on_a_cluster_of_one_shard() {
         ("MULTI;HINCRBY lock:lasting me 1", 1),
         ("WATCH lock:a;MULTI;DEL lock:a", 1),
         ("MULTI;DEL lock:h;INCR data", 2),
+        ("WATCH other;MULTI;INCR other", 1),
     ] {
         for command in commands.split(';') {
             client.call(&command.split(' ').collect::<Vec<_>>()).await;

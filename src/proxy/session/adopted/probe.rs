@@ -69,15 +69,21 @@ impl UpstreamProbe {
         }
     }
 
+    pub(in crate::session) fn has_slots(&self) -> bool {
+        self.has_slots.load(Ordering::Relaxed)
+    }
+
     /// Reads a switch as a client with these `options`. Returns `None` if the upstream does not show it.
     pub(super) async fn is_set(&self, pattern: &[u8], options: &ConnectOptions) -> Option<bool> {
         let switch = SwitchKey::Switch.of(pattern);
-        if !self.has_slots.load(Ordering::Relaxed) {
+        if !self.has_slots() {
             // The second key shows whether there are slots.
             match self.ask(&[b"EXISTS", &switch, &SwitchKey::Witness.of(pattern)], options).await {
-                Some(Answer::Integer(0)) => {
+                Some(Answer::Integer(count)) => {
                     self.has_been_read.store(true, Ordering::Relaxed);
-                    return Some(false);
+                    if count == 0 {
+                        return Some(false);
+                    }
                 }
                 Some(Answer::Error(error)) if error.starts_with(b"CROSSSLOT") => {
                     self.has_slots.store(true, Ordering::Relaxed);

@@ -3,10 +3,13 @@
 //! Outside a transaction, code on one lock runs inside the guard. Any other request is relayed as it is, and is counted if
 //! adoption would refuse it. If it could take a lock, it runs behind [a watch on the switch](super::switch_watch). Otherwise it
 //! is enough to read the switch first. [`super::queuing`] has the rule for transactions.
-//! Once the switch is known, all requests are read as adopted.
+//!
+//! Once the switch is known, all requests are read as adopted. So they are on an upstream with hash slots, which may refuse a
+//! transaction that watches the switch's slot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::task::JoinHandle;
@@ -36,6 +39,7 @@ pub(super) enum Way {
 pub(super) struct PendingKeys {
     lookup: Lookup,
     is_asking_for_script: bool,
+    slots_probe: SlotsProbe,
     /// The unseen script whose first call at this proxy is in flight.
     new_script: Option<ScriptDigest>,
     /// The patterns whose switches have been read since the client's last input.
@@ -69,6 +73,15 @@ enum Lookup {
     Done(Option<bool>),
 }
 
+/// The read that shows whether the upstream has hash slots. A client causes at most one.
+#[derive(Default)]
+enum SlotsProbe {
+    #[default]
+    Unsent,
+    Running(JoinHandle<Option<bool>>),
+    Done,
+}
+
 pub(super) struct Request {
     /// Those of its keys that match a pattern.
     pub(super) keys: Vec<Bytes>,
@@ -82,6 +95,12 @@ pub(super) struct Request {
 impl PendingKeys {
     /// Waits for a running lookup, and returns whether there was one. Cancel safe.
     pub(super) async fn finish_lookup(&mut self) -> bool {
+        if let SlotsProbe::Running(probe) = &mut self.slots_probe {
+            let _ = probe.await;
+            self.slots_probe = SlotsProbe::Done;
+            return true;
+        }
+
         let Lookup::Running(lookup) = &mut self.lookup else { return false };
         self.lookup = Lookup::Done(lookup.await.ok().flatten());
         true
@@ -136,8 +155,15 @@ impl UpstreamRelay {
         if self.mode.can_send_barrier().is_none() || matches!(pending.lookup, Lookup::Running(_)) {
             return self.wait();
         }
+        if self.awaits_slots(adopt, session.service) {
+            return self.wait();
+        }
         if !self.client_state.is_in_sequence(&self.mode) {
-            pending.watched = None;
+            self.pending_keys().watched = None;
+        }
+
+        if session.service.switches.upstream.has_slots() && self.watched_pending().is_none() {
+            return Way::Adopted;
         }
 
         let way = match self.read_pending(adopt, input, head, session) {
@@ -152,6 +178,24 @@ impl UpstreamRelay {
             pending.lookup = Lookup::Idle;
         }
         way
+    }
+
+    /// Whether a request must wait until the proxy knows if the upstream has hash slots.
+    pub(super) fn awaits_slots(&mut self, adopt: &Adopt, service: &Service) -> bool {
+        let is_settled = self.is_settled();
+        match self.pending_keys().slots_probe {
+            SlotsProbe::Running(_) => true,
+            SlotsProbe::Done => false,
+            SlotsProbe::Unsent if service.switches.upstream.has_been_read.load(Ordering::Relaxed) => false,
+            // The probe needs the credentials of a pipelined AUTH.
+            SlotsProbe::Unsent if !is_settled => true,
+            SlotsProbe::Unsent => {
+                let patterns = adopt.pending_patterns().iter().take(1).cloned().collect();
+                let probe = Arc::clone(&service.switches).read_on_upstream(patterns, self.probe_options());
+                self.pending_keys().slots_probe = SlotsProbe::Running(tokio::spawn(probe));
+                true
+            }
+        }
     }
 
     /// Classifies a request, or returns its way if that does not depend on the switch.

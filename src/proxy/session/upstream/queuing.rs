@@ -12,8 +12,6 @@
 //! The upstream's `WATCH` of a lock does not extend to commands that are held back. If the switch is not watched too, the lock
 //! may have one command, which is queued inside the guard.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 
 use super::pending::{Request, Way};
@@ -45,24 +43,10 @@ impl UpstreamRelay {
             return self.direct_unwatched(&request, head, session);
         };
 
-        let can_hold_back = !request.passage.codes().is_empty() && self.watched_pending().is_none();
-
         // After an error, Dragonfly runs a request immediately.
         if self.mode.is_poisoned() || self.pending_keys().has_queued_error {
+            let can_hold_back = !request.passage.codes().is_empty() && self.watched_pending().is_none();
             return if can_hold_back { Way::Adopted } else { self.skip_doomed() };
-        }
-
-        // The first read of a switch shows whether a guard can be queued.
-        if !session.service.switches.upstream.has_been_read.load(Ordering::Relaxed)
-            && let Err(way) = self.read_switches(patterns.clone(), session)
-        {
-            return way;
-        }
-
-        // A cluster could refuse the lock's slot beside those of the transaction's other keys.
-        let has_slots = session.service.switches.upstream.has_slots.load(Ordering::Relaxed);
-        if has_slots && can_hold_back && !self.has_queued(request.keys.iter().map(AsRef::as_ref)) {
-            return Way::Adopted;
         }
 
         match self.watch_queued(session.service) {
@@ -74,7 +58,7 @@ impl UpstreamRelay {
             SwitchWatch::Active => {}
         }
 
-        if !can_queue_guard(&request.passage, session.service) {
+        if !can_queue_guard(&request.passage) {
             return self.queue_unchanged(request, patterns);
         }
         self.note_queued(&request);
@@ -119,7 +103,7 @@ impl UpstreamRelay {
         if let Passage::Refused(error) = &request.passage {
             return Way::Step(self.refuse_unread(session, head, error.clone()));
         }
-        if has_queued || !can_queue_guard(&request.passage, session.service) {
+        if has_queued || !can_queue_guard(&request.passage) {
             self.pending_keys().is_overtaken = true;
             return self.skip_doomed();
         }
@@ -186,7 +170,6 @@ impl UpstreamRelay {
 }
 
 /// Whether a request can be queued inside the guard. Dragonfly refuses a queued guard with undeclared keys.
-pub(super) fn can_queue_guard(passage: &Passage, service: &Service) -> bool {
-    let has_slots = service.switches.upstream.has_slots.load(Ordering::Relaxed);
-    matches!(passage.codes(), [code] if code.name != "watch" && !has_slots && !code.has_global_guard())
+pub(super) fn can_queue_guard(passage: &Passage) -> bool {
+    matches!(passage.codes(), [code] if code.name != "watch" && !code.has_global_guard())
 }

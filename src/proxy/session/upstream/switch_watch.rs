@@ -118,11 +118,11 @@ impl UpstreamRelay {
             return None;
         }
 
-        if !self.is_settled() || session.in_flight > 0 {
+        if !self.is_settled() || session.in_flight > 0 || self.awaits_slots(adopt, session.service) {
             self.arm_reply_deadline();
             return Some(RelayStep::Wait);
         }
-        if !self.is_open() || !self.mode.is_synchronized() {
+        if !self.is_open() || !self.mode.is_synchronized() || session.service.switches.upstream.has_slots() {
             return None;
         }
         self.watch_switches(Occasion::Multi, patterns);
@@ -147,7 +147,7 @@ impl UpstreamRelay {
             };
             let is_guarded = |key: &Bytes| {
                 let passage = adopt.passage(&words, service.limits.key_bytes, &service.scripts, self.database());
-                can_queue_guard(&passage, service) && passage.codes().iter().all(|code| code.resource.as_bytes() == key)
+                can_queue_guard(&passage) && passage.codes().iter().all(|code| code.resource.as_bytes() == key)
             };
             if !is_unconcerned && !watched.take().is_some_and(is_guarded) {
                 return false;

@@ -70,7 +70,18 @@ fn draw(random: &mut Random, digests: &[String], is_watching: &mut bool) -> Vec<
         "H" => digests[random.below(digests.len())].clone(),
         word => word.to_owned(),
     };
-    lines.iter().map(|line| line.split_whitespace().map(&mut expand).collect()).collect()
+    let mut commands: Vec<Vec<String>> =
+        lines.iter().map(|line| line.split_whitespace().map(&mut expand).collect()).collect();
+    shorten_queued_data(&mut commands);
+    commands
+}
+
+/// Keeps a transaction's other keys from outgrowing `limits.request_bytes`, which the manual lists as an exception too.
+fn shorten_queued_data(commands: &mut [Vec<String>]) {
+    let queued = commands.iter_mut().skip_while(|words| words[0] != "MULTI");
+    for words in queued.filter(|words| !words.iter().any(|word| KEYS[..3].contains(&word.as_str()))) {
+        words.iter_mut().for_each(|word| word.truncate(1_000));
+    }
 }
 
 /// Returns each key's type, its value if it is a string, and whether it expires.

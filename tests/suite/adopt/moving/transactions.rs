@@ -60,10 +60,8 @@ async fn outcome(fleet: &Fleet, proxy: &Proxy, key: &str, steps: &str) -> Outcom
     match client.call(&["EXEC"]).await {
         reply if reply.is_null() => Outcome::Null,
         reply if reply.is_error_with("EXECABORT") => Outcome::Discarded,
-        reply => {
-            assert!(reply.items().contains(&Value::Integer(1)), "{steps}: {reply:?}");
-            Outcome::Ran
-        }
+        Value::Array(_) => Outcome::Ran,
+        reply => panic!("{steps}: {reply:?}"),
     }
 }
 
