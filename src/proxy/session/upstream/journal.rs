@@ -29,6 +29,8 @@ pub(super) struct Journal {
     /// The database in which the transaction has begun, if that is known.
     database: Option<u32>,
     queued: QueuedKeys,
+    /// Whether the transaction is discarded with the reply of a failed `WATCH`, so that its client repeats it.
+    pub(super) is_overtaken: bool,
     /// When the client's `EXEC` arrived.
     pub(super) arrived: Option<Moment>,
 }
@@ -205,7 +207,9 @@ impl Journal {
             Role::Other | Role::HeldBack(_) => false,
         });
         if is_overtaken {
-            entries.iter_mut().for_each(|entry| entry.role.hold_back());
+            for entry in &mut *entries {
+                entry.role.hold_back();
+            }
             self.queued = QueuedKeys::default();
         }
 

@@ -56,8 +56,6 @@ pub(super) struct PendingKeys {
     pub(super) journal: Option<Journal>,
     /// Whether the upstream has refused a request of the open transaction. Dragonfly then runs later ones immediately.
     pub(super) has_queued_error: bool,
-    /// Whether the open transaction is discarded with the reply of a failed `WATCH`, so that its client repeats it.
-    pub(super) is_overtaken: bool,
     /// Whether a transaction has had a `SELECT`, which may not have run.
     pub(super) is_database_unknown: bool,
     /// The lock code that the open transaction has queued without the guard.
@@ -403,9 +401,8 @@ impl UpstreamRelay {
     /// Forgets a transaction. Returns whether the switch has overtaken it.
     pub(super) fn end_transaction(&mut self) -> bool {
         let Some(pending) = &mut self.pending else { return false };
-        pending.journal = None;
         pending.unjudged.clear();
-        std::mem::take(&mut pending.is_overtaken)
+        pending.journal.take().is_some_and(|journal| journal.is_overtaken)
     }
 
     pub(super) fn wait(&mut self) -> Way {

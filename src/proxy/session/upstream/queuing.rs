@@ -104,7 +104,7 @@ impl UpstreamRelay {
             return Way::Step(self.refuse_unread(session, head, error.clone()));
         }
         if has_queued || !can_queue_guard(&request.passage) {
-            self.pending_keys().is_overtaken = true;
+            self.note_overtaken();
             return self.skip_doomed();
         }
         self.note_queued(request);
@@ -156,8 +156,16 @@ impl UpstreamRelay {
         let keys = codes.iter().map(|code| code.resource.as_bytes());
         if self.has_queued(keys.clone()) {
             let is_switched = keys.into_iter().any(|key| service.switches.is_switched(key));
-            self.pending_keys().is_overtaken |= is_switched && self.client_state.is_watching();
+            if is_switched && self.client_state.is_watching() {
+                self.note_overtaken();
+            }
             self.mode.poison();
+        }
+    }
+
+    fn note_overtaken(&mut self) {
+        if let Some(journal) = self.journal() {
+            journal.is_overtaken = true;
         }
     }
 

@@ -88,7 +88,7 @@ impl UpstreamRelay {
         let watch = self.journal().map_or(SwitchWatch::Refused, |journal| journal.watch);
         match watch {
             SwitchWatch::Absent if self.can_requeue() => {
-                self.watch_switches(Occasion::Queued, service.switches.unset())
+                self.watch_switches(Occasion::Queued, service.switches.unset());
             }
             SwitchWatch::Absent | SwitchWatch::Refused => return SwitchWatch::Refused,
             // The proxy then intercepts its EXEC.
