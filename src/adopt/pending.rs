@@ -22,8 +22,6 @@ const GUARD: &str = include_str!("pending.lua");
 /// The keys that `adopt switch` sets for a pattern, in each database of the upstream.
 #[derive(Debug, Clone, Copy)]
 pub enum SwitchKey {
-    /// Precedes the switch while a script is unseen. Each proxy then answers one of its calls with `NOSCRIPT`.
-    Scripts,
     Switch,
     /// Follows the switch. 0.7's `adopt clear` leaves it, unlike a loss of the upstream's data.
     Witness,
@@ -32,7 +30,6 @@ pub enum SwitchKey {
 impl SwitchKey {
     pub fn of(self, pattern: &[u8]) -> Bytes {
         let suffix = match self {
-            Self::Scripts => ":scripts",
             Self::Switch => "",
             Self::Witness => ":witness",
         };
@@ -104,10 +101,6 @@ impl LockCode {
         // After a global transaction that is read-only, Dragonfly stops freeing expired keys.
         let avoids_read_only = flags.contains(UNDECLARED_KEYS) && self.is_read_only();
         let mut script = flags.into_bytes();
-        // The guard must read the script's database, even if a transaction has changed the connection's.
-        if let Some(database) = self.selected_databases().first() {
-            script.extend(format!("redis.pcall('select', '{database}') ").bytes());
-        }
         script.extend(guard_lines().flat_map(str::bytes));
         script.extend(b"return {version, state");
         for instruction in &self.instructions {
@@ -134,11 +127,6 @@ impl LockCode {
             && matches!(&self.instructions[..], [Instruction::Script(_, call)] if call.access == Access::ReadOnly);
         let head = [if is_read_only { "EVAL_RO" } else { "EVAL" }.into(), script.into(), keys.len().to_string().into()];
         head.into_iter().chain(keys).chain(arguments).collect()
-    }
-
-    /// Whether the guard needs a global transaction on Dragonfly, which refuses that inside `MULTI`.
-    pub fn has_global_guard(&self) -> bool {
-        self.flags_line(SwitchKeys::Declared).contains(UNDECLARED_KEYS)
     }
 
     /// Returns the first line of that request's script, with the flags of the client's own scripts.

@@ -504,7 +504,7 @@ fn only_undeclared_keys_make_a_pending_script_global() {
         ("EVAL", "for _, key in ipairs(KEYS) do redis.call('del', key) end", "EVAL", false),
         ("EVAL", "for _, k in ipairs(KEYS) do end for _, k in ipairs(ARGV) do redis.call('get', k) end", "EVAL", true),
         ("EVAL", "local k = ARGV[1] for _, k in ipairs(KEYS) do end redis.call('get', k)", "EVAL", true),
-        ("EVAL", "for _, k in ipairs(KEYS) do if k then f() end redis.call('get', k) end", "EVAL", false),
+        ("EVAL", "for _, k in ipairs(KEYS) do if not k then return end redis.call('get', k) end", "EVAL", false),
         ("EVAL", "for _, k in ipairs(KEYS) do k = ARGV[1] redis.call('get', k) end", "EVAL", true),
         ("EVAL_RO", "for _, key in pairs(KEYS) do redis.call('get', key) end", "EVAL_RO", false),
         ("EVAL", "for _, key in ipairs(ARGV) do redis.call('del', key) end", "EVAL", true),

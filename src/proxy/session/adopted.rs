@@ -2,7 +2,7 @@
 
 mod names;
 mod peers;
-pub(super) mod pending;
+mod pending;
 mod probe;
 pub(super) mod report;
 mod setnx;
