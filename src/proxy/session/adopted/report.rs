@@ -29,10 +29,6 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
                 if is_pending && is_foreign {
                     findings.causes.insert(Cause::Upstream.name().to_owned());
                 }
-                // A proxy of 0.8.0 does not name its upstream.
-                if is_pending && peer.upstream.is_none() {
-                    findings.causes.insert(Cause::Unchecked.name().to_owned());
-                }
                 compare_names(findings, &mut all_names);
             }
             proxies.push(map([

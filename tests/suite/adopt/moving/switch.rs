@@ -215,17 +215,17 @@ async fn a_switch_moves_no_locks_of_another_upstream() {
 }
 
 #[tokio::test]
-async fn a_switch_moves_no_locks_of_an_application_that_awaits_its_upgrade() {
-    let check = Command::new(former()).args(["check", "--primary", "localhost:1"]).output().await.expect("it starts");
-    let has_pending = String::from_utf8_lossy(&check.stdout).contains("adopt_pending");
-    let program = if has_pending { former() } else { PROXY.into() };
+async fn a_proxy_that_awaits_its_upgrade_is_not_taken_for_another_applications() {
+    // A proxy of 0.7 does not answer the switch's checks.
+    let help = Command::new(former()).args(["adopt", "switch", "--help"]).output().await.expect("it starts");
+    let can_answer = String::from_utf8_lossy(&help.stdout).contains("--accept");
+    let program = if can_answer { former() } else { PROXY.into() };
 
-    let fleet = Fleet::start(Kind::any(), 5).await;
+    let fleet = Fleet::start(Kind::any(), 4).await;
     let own = start(pending(&fleet)).await;
-    let other = Proxy::start(program, pending(&fleet).set("upstream", fleet[4].address())).await;
-    voters(&other, 3).await;
-    let refusal = adopt(&own, SWITCH, 1).await;
-    assert!(refusal.contains("--accept upstream") || refusal.contains("--accept unchecked"), "{refusal}");
+    let older = Proxy::start(program, pending(&fleet)).await;
+    voters(&older, 3).await;
+    adopt(&own, SWITCH, 0).await;
 }
 
 #[tokio::test]
