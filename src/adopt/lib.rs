@@ -40,7 +40,7 @@ pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, is_hash_command, writes};
-pub use self::pending::{SWITCH_PREFIX, SwitchKey, SwitchKeys};
+pub use self::pending::{SWITCH_PREFIX, SwitchKeys, switch_key};
 pub use self::redisson::{Renewals, Watchdog};
 pub use self::refusals::{Cause, DryRun, Refusals};
 pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};

@@ -16,25 +16,11 @@ use crate::{Adopt, Form, Instruction, LockCode, ScriptDigest, glob_matches};
 pub const SWITCH_PREFIX: &[u8] = b"redlock-proxy:switch:";
 
 const DRAGONFLY_FLAGS: &str = "--!df flags=";
-const UNDECLARED_KEYS: &str = "allow-undeclared-keys";
 const GUARD: &str = include_str!("pending.lua");
 
-/// The keys that `adopt switch` sets for a pattern, in each database of the upstream.
-#[derive(Debug, Clone, Copy)]
-pub enum SwitchKey {
-    Switch,
-    /// Follows the switch. 0.7's `adopt clear` leaves it, unlike a loss of the upstream's data.
-    Witness,
-}
-
-impl SwitchKey {
-    pub fn of(self, pattern: &[u8]) -> Bytes {
-        let suffix = match self {
-            Self::Switch => "",
-            Self::Witness => ":witness",
-        };
-        [SWITCH_PREFIX, pattern, suffix.as_bytes()].concat().into()
-    }
+/// Returns the key that `adopt switch` sets for a pattern, in each database of the upstream.
+pub fn switch_key(pattern: &[u8]) -> Bytes {
+    [SWITCH_PREFIX, pattern].concat().into()
 }
 
 impl Adopt {
@@ -70,7 +56,7 @@ impl Adopt {
 
     /// Returns the switch keys of those patterns.
     pub fn switches(&self, key: &[u8]) -> Vec<Bytes> {
-        self.pending_patterns_of(key).map(|pattern| SwitchKey::Switch.of(pattern)).collect()
+        self.pending_patterns_of(key).map(|pattern| switch_key(pattern)).collect()
     }
 }
 
@@ -97,10 +83,7 @@ impl LockCode {
             vec![switches.len().to_string().into(), known.map_or(0, |index| index + 1).to_string().into(), watched];
         arguments.extend_from_slice(switches);
 
-        let flags = self.flags_line(form);
-        // After a global transaction that is read-only, Dragonfly stops freeing expired keys.
-        let avoids_read_only = flags.contains(UNDECLARED_KEYS) && self.is_read_only();
-        let mut script = flags.into_bytes();
+        let mut script = self.flags_line(form).into_bytes();
         script.extend(guard_lines().flat_map(str::bytes));
         script.extend(b"return {version, state");
         for instruction in &self.instructions {
@@ -123,8 +106,8 @@ impl LockCode {
             }
         }
         script.push(b'}');
-        let is_read_only = !avoids_read_only
-            && matches!(&self.instructions[..], [Instruction::Script(_, call)] if call.access == Access::ReadOnly);
+        let is_read_only =
+            matches!(&self.instructions[..], [Instruction::Script(_, call)] if call.access == Access::ReadOnly);
         let head = [if is_read_only { "EVAL_RO" } else { "EVAL" }.into(), script.into(), keys.len().to_string().into()];
         head.into_iter().chain(keys).chain(arguments).collect()
     }
@@ -151,7 +134,7 @@ impl LockCode {
 
         // The switch must be checked atomically with the code, whatever the server's default is.
         flags.retain(|flag| !matches!(*flag, "" | "disable-atomicity"));
-        flags.extend(has_undeclared_keys.then_some(UNDECLARED_KEYS));
+        flags.extend(has_undeclared_keys.then_some("allow-undeclared-keys"));
         format!("{DRAGONFLY_FLAGS}{}\n", Vec::from_iter(flags).join(","))
     }
 

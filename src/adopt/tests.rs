@@ -500,21 +500,21 @@ fn writes_save_data_unless_they_only_wake_waiters() {
 #[test]
 fn only_undeclared_keys_make_a_pending_script_global() {
     let adopt = Adopt::with_pending(Vec::new(), vec!["lock:*".into()], HashMap::new()).unwrap();
-    for (command, script, sent, is_global) in [
-        ("EVAL", "for _, key in ipairs(KEYS) do redis.call('del', key) end", "EVAL", false),
-        ("EVAL", "for _, k in ipairs(KEYS) do end for _, k in ipairs(ARGV) do redis.call('get', k) end", "EVAL", true),
-        ("EVAL", "local k = ARGV[1] for _, k in ipairs(KEYS) do end redis.call('get', k)", "EVAL", true),
-        ("EVAL", "for _, k in ipairs(KEYS) do if not k then return end redis.call('get', k) end", "EVAL", false),
-        ("EVAL", "for _, k in ipairs(KEYS) do k = ARGV[1] redis.call('get', k) end", "EVAL", true),
-        ("EVAL_RO", "for _, key in pairs(KEYS) do redis.call('get', key) end", "EVAL_RO", false),
-        ("EVAL", "for _, key in ipairs(ARGV) do redis.call('del', key) end", "EVAL", true),
-        ("EVAL", "redis.call('incr', KEYS[2] .. ':count')", "EVAL", true),
-        ("EVAL_RO", "return redis.call('get', 'other')", "EVAL", true),
+    for (command, script, is_global) in [
+        ("EVAL", "for _, key in ipairs(KEYS) do redis.call('del', key) end", false),
+        ("EVAL", "for _, k in ipairs(KEYS) do end for _, k in ipairs(ARGV) do redis.call('get', k) end", true),
+        ("EVAL", "local k = ARGV[1] for _, k in ipairs(KEYS) do end redis.call('get', k)", true),
+        ("EVAL", "for _, k in ipairs(KEYS) do if not k then return end redis.call('get', k) end", false),
+        ("EVAL", "for _, k in ipairs(KEYS) do k = ARGV[1] redis.call('get', k) end", true),
+        ("EVAL_RO", "for _, key in pairs(KEYS) do redis.call('get', key) end", false),
+        ("EVAL", "for _, key in ipairs(ARGV) do redis.call('del', key) end", true),
+        ("EVAL", "redis.call('incr', KEYS[2] .. ':count')", true),
+        ("EVAL_RO", "return redis.call('get', 'other')", true),
     ] {
         let words = [command, script, "2", "lock:a", "data", "other"].map(Bytes::from);
         let code = adopt.read(&words, 100, &ScriptTexts::default()).unwrap();
         let request = code.for_upstream(&adopt.switches(b"lock:a"), None, crate::SwitchKeys::Declared);
-        assert_eq!(request[0], sent, "{script}");
+        assert_eq!(request[0], command, "{script}");
         assert_eq!(request[1].starts_with(b"--!df flags=allow-undeclared-keys"), is_global, "{script}");
     }
 }

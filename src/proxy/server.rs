@@ -319,7 +319,7 @@ fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Optio
 async fn prepare(service: &Service, primaries: &Primaries, notices: &NoticeListeners, limit: Duration) {
     settle(primaries, notices, limit).await;
     let _ = timeout(limit, service.switches.read_all()).await;
-    let _ = timeout(limit, service.switches.finish_clearing()).await;
+    service.switches.warn_of_set_switches();
 }
 
 /// Starts the tasks for adopted locks. A proxy without patterns takes part too, since the others must know of it.

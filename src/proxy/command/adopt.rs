@@ -55,7 +55,7 @@ impl SwitchChange {
     }
 
     pub(crate) fn for_upstream(&self) -> Vec<Bytes> {
-        let key = SwitchKey::Switch.of(&self.pattern);
+        let key = switch_key(&self.pattern);
         if self.is_set { vec!["SET".into(), key, "1".into()] } else { vec!["DEL".into(), key] }
     }
 }

@@ -52,6 +52,7 @@ pub struct Departure {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are the independent flags of the header")]
 pub struct QueueNotice {
     pub listing: Listing,
     pub round_trip: Duration,

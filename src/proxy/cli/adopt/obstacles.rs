@@ -55,13 +55,10 @@ pub(super) fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Op
              proxy and let them run"
         }
         "upstream" => {
-            "appears to have another upstream, whose locks would move too: if it is another application's, remove its pending \
-             pattern until this one has run `adopt clear`. Repeat this if the upstream has just failed over"
+            "appears to have another upstream, whose locks would move too: if it is another application's, stop its proxies \
+             until this one has run `adopt clear`, or give it its own `key_prefix`. Repeat this if the upstream has just failed over"
         }
-        "unchecked" => {
-            "has not answered the whole check, and may be another application's: upgrade it if it is of 0.8.0 or older, wait \
-             40 s if it has stopped"
-        }
+        "unchecked" => "has not answered the check: upgrade it if it is of 0.7, wait 40 s if it has stopped",
         _ => {
             "has seen lock code that adoption refuses, such as on two keys: apply the remedy in its log and restart it"
         }

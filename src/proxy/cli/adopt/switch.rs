@@ -12,18 +12,17 @@ use crate::cli::args::SwitchArgs;
 use crate::cli::failover::Proxies;
 use crate::cli::proxy::{Fields, Proxy, confirm, printable, table};
 use crate::cli::{Exit, log, print};
-use crate::command::adopt::{Cause, SwitchKey};
+use crate::command::adopt::{Cause, switch_key};
 use crate::protocol::Answer;
 
 pub(super) async fn switch(proxies: &mut Proxies, args: &SwitchArgs, accepted: &[String]) -> io::Result<Exit> {
     let pattern = &args.pattern;
-    let key = SwitchKey::Switch.of(pattern.as_bytes());
+    let key = switch_key(pattern.as_bytes());
     if !may_switch(proxies, args, &key, accepted).await? {
         return Ok(Exit::NotYet);
     }
 
     in_each_database(proxies, &[b"SET", &key, b"1"]).await?;
-    in_each_database(proxies, &[b"SET", &SwitchKey::Witness.of(pattern.as_bytes()), b"1"]).await?;
     if let Some(reason) = spread(proxies, pattern, accepted).await? {
         log(format_args!("the switch is set on the upstream, but {reason}. Repeat this command before you go on"));
         return Ok(Exit::NotYet);
@@ -139,9 +138,7 @@ pub(super) async fn clear(proxies: &mut Proxies, SwitchArgs { pattern, yes, .. }
         return Ok(Exit::NotYet);
     }
     change_on_primaries(proxies, pattern, b"CLEAR").await?;
-    for key in [SwitchKey::Witness, SwitchKey::Switch] {
-        in_each_database(proxies, &[b"DEL", &key.of(pattern.as_bytes())]).await?;
-    }
+    in_each_database(proxies, &[b"DEL", &switch_key(pattern.as_bytes())]).await?;
     print("The switch is cleared.\n");
     Ok(Exit::Done)
 }

@@ -1,18 +1,15 @@
-//! What the proxy reads on the upstream about a switch, over connections of its own.
+//! Identifies the upstream, so that a switch can tell applications apart.
 
 use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use crate::command::adopt::{ScriptDigest, SwitchKey};
+use crate::command::adopt::ScriptDigest;
 use crate::config::Upstream;
 use crate::limits::{LINE_BYTES, UPSTREAM_IDENTITY_TIME};
 use crate::net::Conversation;
 use crate::protocol::Answer;
 use crate::relay::{ConnectOptions, Upstreams};
-
-/// How many databases are searched for a switch.
-const DATABASES: u32 = 16;
 
 pub(in crate::session) struct UpstreamProbe {
     upstreams: Option<Arc<Upstreams>>,
@@ -64,28 +61,6 @@ impl UpstreamProbe {
             name: self.name.clone(),
             replication_id: info.and_then(|it| field_of(&it, "master_replid:")),
         }
-    }
-
-    /// Whether every database has a switch's witness without the switch, as after 0.7's `adopt clear`. This needs no health
-    /// check to have run.
-    pub(super) async fn shows_clearing(&self, pattern: &[u8]) -> Option<bool> {
-        let upstreams = self.upstreams.as_ref()?;
-        let endpoint = upstreams.find().await.0?;
-        let mut server = upstreams.connect(&endpoint).await.ok()?;
-        for database in 0..DATABASES {
-            let selected = server.ask(&[b"SELECT", database.to_string().as_bytes()]).await.ok()?;
-            if database > 0 && matches!(selected, Answer::Error(_)) {
-                // In so few databases, evictions could have had the same result.
-                return Some(field_of(&server.ask(&[b"INFO", b"stats"]).await.ok()?, "evicted_keys:")? == "0");
-            }
-
-            let witness = server.ask(&[b"EXISTS", &SwitchKey::Witness.of(pattern)]).await.ok()?;
-            let switch = server.ask(&[b"EXISTS", &SwitchKey::Switch.of(pattern)]).await.ok()?;
-            if !matches!((witness, switch), (Answer::Integer(1), Answer::Integer(0))) {
-                return Some(false);
-            }
-        }
-        Some(true)
     }
 
     async fn ask(&self, words: &[&[u8]]) -> Option<Answer> {

@@ -149,20 +149,14 @@ impl Switches {
         Ok(())
     }
 
-    /// Completes an `adopt clear` of 0.7, which knows no switch on the primaries. Runs before the first client.
-    pub(crate) async fn finish_clearing(&self) {
-        for (pattern, pending) in self.patterns.iter().filter(|(_, pending)| pending.is_set.load(Ordering::Relaxed)) {
-            let is_cleared = self.upstream.shows_clearing(pattern).await == Some(true);
-            if is_cleared && self.coordinator.clear_switch(pattern).await.is_ok() {
-                pending.is_set.store(false, Ordering::Relaxed);
-            } else {
-                // A replaced upstream looks like another application's, and its locks are on the primaries.
-                tracing::warn!(
-                    pattern = shown(pattern),
-                    "a pending pattern is already switched: if another application did that, a lock can have two \
-                     holders until all clients use the proxies"
-                );
-            }
+    /// Runs at startup. It cannot refuse: a replaced upstream looks the same, and its locks are on the primaries.
+    pub(crate) fn warn_of_set_switches(&self) {
+        for (pattern, _) in self.patterns.iter().filter(|(_, pending)| pending.is_set.load(Ordering::Relaxed)) {
+            tracing::warn!(
+                pattern = shown(pattern),
+                "a pending pattern is already switched: if that is another application's switch, or one that 0.7's \
+                 `adopt clear` has left, a lock can have two holders until all clients use the proxies"
+            );
         }
     }
 

@@ -252,24 +252,3 @@ async fn a_switch_holds_for_each_name_of_its_upstream() {
     run(&second, "SET lock:a me NX EX 50").await;
     assert!(!fleet[3].exists("lock:a").await);
 }
-
-/// 0.7 deletes the key in each of the upstream's databases, and nothing else. An eviction deletes some.
-#[tokio::test]
-async fn a_switch_that_an_old_version_has_cleared_stays_cleared() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let mut proxy = start(pending(&fleet)).await;
-    adopt(&proxy, SWITCH, 0).await;
-    let mut direct = fleet[3].connect().await;
-    for (databases, is_cleared) in [(15, false), (16, true)] {
-        proxy.terminate();
-        ended(&proxy).await;
-        for database in 0..databases {
-            direct.call(&["SELECT", &database.to_string()]).await;
-            direct.call(&["DEL", "redlock-proxy:switch:*lock:*"]).await;
-        }
-
-        proxy.restart().await;
-        run(&proxy, "RLOCKS ADOPTION *lock:*; SET lock:a me NX EX 50").await;
-        assert_eq!(fleet[3].exists("lock:a").await, is_cleared);
-    }
-}
