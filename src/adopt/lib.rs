@@ -9,8 +9,8 @@
 //!
 //! `one_key` implements the commands, `lua` interprets scripts, `scripts` caches their texts by digest, and `deferred`
 //! handles their writes to other keys. `hash_value` stores a re-entrant lock, and `redisson` has what is particular to
-//! that library. `survey` lists the locks that could be adopted, `pending` moves them, and `refusals` finds what the
-//! move would break.
+//! that library. `survey` lists the locks that could be adopted, `passage` and `pending` move them, and `refusals`
+//! finds what the move would break.
 //!
 //! This crate does no I/O and reads no clock.
 
@@ -20,6 +20,7 @@ mod hashes;
 pub mod limits;
 mod lua;
 mod one_key;
+mod passage;
 mod pending;
 mod redisson;
 mod refusals;
@@ -40,7 +41,8 @@ pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, is_hash_command, writes};
-pub use self::pending::{SWITCH_PREFIX, SwitchKeys, switch_key};
+pub use self::passage::Passage;
+pub use self::pending::{SWITCH_PREFIX, SwitchKeys, scripts_key, switch_key};
 pub use self::redisson::{Renewals, Watchdog};
 pub use self::refusals::{Cause, DryRun, Refusals};
 pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};
@@ -92,7 +94,7 @@ impl Adopt {
 
     /// Returns whether `key` is the latch of an adopted lock, which is stored in that lock and not on the upstream.
     pub fn has_latch(&self, key: &[u8]) -> bool {
-        redisson::locks_of_latch(key).any(|lock| self.matches(lock))
+        redisson::locks_of_latch(key).any(|lock| glob_matches(self.patterns(), lock))
     }
 
     /// Returns the key patterns of the `adopt` setting, joined by commas and truncated for the log.
@@ -216,11 +218,6 @@ impl Adopt {
         let Some(text) = text else { return Ok(Instruction::UnknownScript) };
         redisson::check_type(key, text.as_deref().unwrap_or_default(), &keys)?;
         let lua = text.and_then(|text| texts.parse(digest, &text)).map_err(|reason| digest.refused(key, reason))?;
-        if self.is_pending(key) && lua.literals().any(|name| name.eq_ignore_ascii_case(b"select")) {
-            return Err(
-                digest.refused(key, "it selects a database, in which a pending lock cannot be found".to_owned())
-            );
-        }
         let access = if name.ends_with("_ro") { Access::ReadOnly } else { Access::ReadWrite };
         let patterns = Arc::clone(&self.patterns);
         Ok(Instruction::Script(lua, Invocation { digest, keys, arguments: arguments.to_vec(), access, patterns }))

@@ -214,6 +214,8 @@ pub(super) struct OneKey<'a> {
     pub(super) uses_hash: bool,
     /// Whether a script has used a latch.
     pub(super) is_latched: bool,
+    /// The arguments of a script's calls of `SELECT`.
+    pub(super) selected: Vec<i64>,
     consulted: Consulted,
     pub(super) deferred: Vec<DeferredWrite>,
 }
@@ -233,6 +235,7 @@ impl<'a> OneKey<'a> {
             awaits_expiry: false,
             uses_hash: false,
             is_latched: false,
+            selected: Vec::new(),
             consulted,
             deferred,
         }
@@ -354,7 +357,10 @@ impl<'a> OneKey<'a> {
     fn run_without_key(&mut self, command: &[u8], words: &[Bytes]) -> Result<Reply, CommandError> {
         match (command.to_ascii_lowercase().as_slice(), words) {
             // A key names the same lock in every database.
-            (b"select", [database]) => number(database).map(|_| Reply::OK),
+            (b"select", [database]) => {
+                self.selected.push(number(database)?);
+                Ok(Reply::OK)
+            }
             (b"time", []) => {
                 let now_ms = self.now_ms.ok_or(CommandError::AdoptedClock)?;
                 let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];

@@ -16,11 +16,17 @@ use crate::{Adopt, Form, Instruction, LockCode, ScriptDigest, glob_matches};
 pub const SWITCH_PREFIX: &[u8] = b"redlock-proxy:switch:";
 
 const DRAGONFLY_FLAGS: &str = "--!df flags=";
+const UNDECLARED_KEYS: &str = "allow-undeclared-keys";
 const GUARD: &str = include_str!("pending.lua");
 
 /// Returns the key that `adopt switch` sets for a pattern, in each database of the upstream.
 pub fn switch_key(pattern: &[u8]) -> Bytes {
     [SWITCH_PREFIX, pattern].concat().into()
+}
+
+/// Returns the key that precedes the switch while a script is unseen. Each proxy then answers one of its calls with `NOSCRIPT`.
+pub fn scripts_key(pattern: &[u8]) -> Bytes {
+    [SWITCH_PREFIX, pattern, b":scripts"].concat().into()
 }
 
 impl Adopt {
@@ -84,6 +90,10 @@ impl LockCode {
         arguments.extend_from_slice(switches);
 
         let mut script = self.flags_line(form).into_bytes();
+        // The guard must read the script's database, even if a transaction has changed the connection's.
+        if let Some(database) = self.selected_databases().first() {
+            script.extend(format!("redis.pcall('select', '{database}') ").bytes());
+        }
         script.extend(guard_lines().flat_map(str::bytes));
         script.extend(b"return {version, state");
         for instruction in &self.instructions {
@@ -112,6 +122,11 @@ impl LockCode {
         head.into_iter().chain(keys).chain(arguments).collect()
     }
 
+    /// Whether the guard needs a global transaction on Dragonfly, which refuses that inside `MULTI`.
+    pub fn has_global_guard(&self) -> bool {
+        self.flags_line(SwitchKeys::Declared).contains(UNDECLARED_KEYS)
+    }
+
     /// Returns the first line of that request's script, with the flags of the client's own scripts.
     fn flags_line(&self, form: SwitchKeys) -> String {
         let mut flags = BTreeSet::new();
@@ -134,7 +149,7 @@ impl LockCode {
 
         // The switch must be checked atomically with the code, whatever the server's default is.
         flags.retain(|flag| !matches!(*flag, "" | "disable-atomicity"));
-        flags.extend(has_undeclared_keys.then_some("allow-undeclared-keys"));
+        flags.extend(has_undeclared_keys.then_some(UNDECLARED_KEYS));
         format!("{DRAGONFLY_FLAGS}{}\n", Vec::from_iter(flags).join(","))
     }
 

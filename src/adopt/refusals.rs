@@ -15,8 +15,10 @@ pub enum Cause {
     Ttl,
     Expiry,
     Code,
+    Scripts,
     Writes,
     Events,
+    Rights,
     Databases,
     Cluster,
     Upstream,
@@ -24,12 +26,14 @@ pub enum Cause {
 }
 
 impl Cause {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Ttl,
         Self::Expiry,
         Self::Code,
+        Self::Scripts,
         Self::Writes,
         Self::Events,
+        Self::Rights,
         Self::Databases,
         Self::Cluster,
         Self::Upstream,
@@ -42,8 +46,10 @@ impl Cause {
             Self::Ttl => "ttl",
             Self::Expiry => "expiry",
             Self::Code => "code",
+            Self::Scripts => "scripts",
             Self::Writes => "writes",
             Self::Events => "events",
+            Self::Rights => "rights",
             Self::Databases => "databases",
             Self::Cluster => "cluster",
             Self::Upstream => "upstream",
@@ -53,7 +59,7 @@ impl Cause {
 }
 
 /// The findings for one pattern.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refusals {
     longest_ttl_ms: u64,
     causes: BTreeSet<Cause>,
@@ -75,6 +81,7 @@ impl Refusals {
             // The limit may yet be raised, so the longest ttl decides.
             CommandError::AdoptedTtl { .. } => false,
             CommandError::AdoptedNoExpiry(_) => self.causes.insert(Cause::Expiry),
+            CommandError::NoPermission { .. } => self.causes.insert(Cause::Rights),
             _ => self.causes.insert(Cause::Code),
         };
     }
@@ -140,6 +147,7 @@ pub struct DryRun {
     pub saves_after_release: bool,
     /// Whether it releases a lock that has never been given an expiry.
     pub lacked_expiry: bool,
+    releases: bool,
 }
 
 impl LockCode {
@@ -150,7 +158,14 @@ impl LockCode {
         let held = left_ms.zip(parts.next());
         let held =
             held.map(|(left_ms, value)| HeldKey::by_value(Bytes::copy_from_slice(value), left_ms.unsigned_abs()));
-        let evaluated = self.evaluate(held.as_ref(), now_ms)?;
+        let found = self.dry_run_on(held.as_ref(), now_ms)?;
+
+        // The expiry may follow a SETNX at any time before the release.
+        Ok(DryRun { lacked_expiry: left_ms == Some(-1) && found.releases, ..found })
+    }
+
+    pub fn dry_run_on(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<DryRun, CommandError> {
+        let evaluated = self.evaluate(held, now_ms)?;
 
         // Adoption answers this with null instead.
         let is_set_xx = self.name == "set" && self.arguments().any(|word| word.eq_ignore_ascii_case(b"xx"));
@@ -159,8 +174,7 @@ impl LockCode {
         }
 
         let saves_after_release = evaluated.saves_after_release();
-        // The expiry may follow a SETNX at any time before the release.
-        let lacked_expiry = left_ms == Some(-1) && evaluated.change == KeyChange::Release;
+        let releases = evaluated.change == KeyChange::Release;
         let ttl_ms = match evaluated.change {
             KeyChange::Take(value, ttl_ms) | KeyChange::Overwrite(value, ttl_ms) => {
                 Owner::of_value(&value).map(|_| ttl_ms)?
@@ -168,7 +182,7 @@ impl LockCode {
             KeyChange::Renew(ttl_ms) => Some(ttl_ms),
             KeyChange::Nothing | KeyChange::Release | KeyChange::Touch => None,
         };
-        Ok(DryRun { ttl_ms, saves_after_release, lacked_expiry })
+        Ok(DryRun { ttl_ms, saves_after_release, lacked_expiry: false, releases })
     }
 
     /// Returns the lock's key, and the keys of the scripts.

@@ -94,7 +94,7 @@ pub struct Surveyed {
 pub enum Verdict {
     #[default]
     Accepted,
-    /// A script's text has not passed the proxy, which would answer `NOSCRIPT`.
+    /// A script's text has not passed the proxy.
     Unseen,
     Refused(String),
 }
@@ -181,6 +181,10 @@ impl Survey {
     /// Notes a call that is lock code on `key`, and stands for this many.
     pub fn note_lock(&self, key: &[u8], call: &RelayedCall<'_>, calls: u32) {
         self.awaited.insert(key);
+        if let Some(value) = call.value_set() {
+            self.awaited.shares_token(key, b"set", &value);
+        }
+
         let number = call.largest_number();
         let is_script =
             !matches!(Words::of(call.request).next(5), NextWord::Word(name) if !name.eq_ignore_ascii_case(b"eval"));
@@ -215,11 +219,16 @@ impl Survey {
     /// Notes a [sampled](Self::sample_script) script if it is unseen, or if its key is listed or may be a lock's.
     pub fn note_script(&self, call: &RelayedCall<'_>, calls: u32) {
         let words = call.words().unwrap_or_default();
-        let [_, _, count, key, ..] = &words[..] else { return };
+        let [_, script, count, key, rest @ ..] = &words[..] else { return };
         if parse_integer(count) < Some(1) || key.len() > SHOWN_BYTES {
             return;
         }
-        let judged = call.judge(key, &words);
+        let mut judged = call.judge(key, &words);
+        let has_one_key = parse_integer(count) == Some(1);
+        if judged.unseen.is_some() && has_one_key && rest.iter().any(|it| self.awaited.shares_token(key, script, it)) {
+            judged.used = Some(Use::Guarded);
+        }
+
         let library = library(key, &words);
         let is_listed = self.lock().contains_key(&suggest(key));
         if is_listed || judged.unseen.is_some() || library == Some("Redisson") || lock_word_in(key).is_some() {
@@ -259,9 +268,13 @@ impl Surveyed {
     /// Returns why the keys may be no locks, unless they were used as locks.
     pub fn doubt(&self) -> Option<&'static str> {
         let has = |used| self.uses.contains(&used);
-        if self.longest_ttl_ms.is_none() {
+        let is_lock = has(Use::Guarded) || self.library.is_some() || is_named_as_lock(&self.example);
+        if self.verdict == Verdict::Unseen {
+            // A pending lock needs no script's text, and the switch checks what is still missing then.
+            (!is_lock).then_some("it gets an unseen script, and may be no lock")
+        } else if self.longest_ttl_ms.is_none() {
             Some("no ttl was seen, and it may be no lock")
-        } else if has(Use::Guarded) || self.library.is_some() || is_named_as_lock(&self.example) {
+        } else if is_lock {
             None
         } else if has(Use::Overwrite) {
             Some("its keys are overwritten, as data is")
@@ -319,6 +332,15 @@ impl RelayedCall<'_> {
         numbers.take(WORDS).flatten().max().unwrap_or(0)
     }
 
+    /// Returns the value of a `SET` or a `SETNX`.
+    fn value_set(&self) -> Option<Vec<u8>> {
+        let mut words = Words::of(self.request);
+        let NextWord::Word(name) = words.next(5) else { return None };
+        words.next(0);
+        let NextWord::Word(value) = words.next(SHOWN_BYTES) else { return None };
+        name.to_ascii_lowercase().starts_with(b"set").then(|| value.into_owned())
+    }
+
     fn words(&self) -> Option<Vec<Bytes>> {
         let mut request = Words::of(self.request);
         let mut words = Vec::new();
@@ -347,6 +369,7 @@ impl RelayedCall<'_> {
             if code.instructions.contains(&Instruction::UnknownScript) {
                 return Ok(Judged { unseen: words.get(1).and_then(|it| ScriptDigest::parse(it)), ..Judged::default() });
             }
+            adopt.check_guardable(&code, self.database)?;
             judge_code(&code)
         };
         judge().unwrap_or_else(|error| Judged { verdict: Verdict::Refused(reason(error)), ..Judged::default() })

@@ -42,10 +42,16 @@ pub const PLAN_LISTING_TIME: Duration = Duration::from_secs(2);
 pub const PEER_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a proxy waits for its primaries, when it is asked whether a pending pattern can be switched.
 pub const SWITCH_CHECK_TIME: Duration = Duration::from_secs(5);
-/// How long a proxy then waits for the upstream's identity.
-pub const UPSTREAM_IDENTITY_TIME: Duration = Duration::from_secs(2);
-/// The interval at which `adopt switch` reads a key that lacks an expiry again.
-pub const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How long a proxy waits for the upstream, when it reads a switch there.
+pub const SWITCH_READ_TIME: Duration = Duration::from_secs(2);
+/// How long `adopt switch` waits for clients to resend their scripts.
+pub const SCRIPTS_WAIT_TIME: Duration = Duration::from_secs(10);
+/// How long the proxies go on asking for them, since a script may be called rarely.
+pub const SCRIPTS_ASKING_TIME: Duration = Duration::from_secs(24 * 3_600);
+/// The interval at which `adopt switch` polls.
+pub const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Maximum number of a pending pattern's unseen scripts that are judged once their text is known.
+pub const UNSEEN_SCRIPTS: usize = 64;
 /// Maximum number of scripts for which other proxies are being asked.
 pub const SCRIPT_LOOKUPS: usize = 8;
 /// Maximum number of configured keys and patterns of adopted locks.

@@ -264,6 +264,7 @@ impl Session {
                 self.locks.record_activity();
                 if let Some(relay) = &mut self.relay {
                     relay.clear_connect_error();
+                    relay.note_input();
                 }
             }
             Err(error) => self.lose(&error),
@@ -476,7 +477,7 @@ impl Session {
             }
             LockCommand::Adopted(command) => {
                 if let Some(relay) = &mut self.relay {
-                    relay.check_names(command, &self.service, now);
+                    relay.check_names(command.codes(), &self.service, now);
                     relay.relay_renewals(command, &self.service, &self.connection);
                     relay.relay_pending(command, &self.service, &self.connection);
                 }

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use redlock_resp::{Head, NextWord, Words};
 
 const SLOTS: usize = 4_096;
+/// A shorter value is unlikely to be a holder's token.
+const TOKEN_BYTES: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Use {
@@ -80,6 +82,24 @@ impl Awaited {
     pub(super) fn remove(&self, key: &[u8], used: Use) -> bool {
         let (slot, hash) = self.slot(key, used);
         slot.load(Ordering::Relaxed) == hash && slot.swap(0, Ordering::Relaxed) == hash
+    }
+
+    /// Notes that `code`, a command's name or a script's digest, has got `value` for `key`. Returns whether other code recently
+    /// has too, as when a lock is taken and then released with one token.
+    pub(super) fn shares_token(&self, key: &[u8], code: &[u8], value: &[u8]) -> bool {
+        // Ttls, limits and timestamps recur without naming a holder.
+        let is_number = value.iter().all(|byte| byte.is_ascii_digit() || *byte == b'.');
+        if value.len() < TOKEN_BYTES || is_number {
+            return false;
+        }
+
+        let is_known = |parts: &[&[u8]]| {
+            let (slot, hash) = self.slot(&parts.concat(), Use::Guarded);
+            slot.swap(hash, Ordering::Relaxed) == hash
+        };
+        let by_any = is_known(&[key, value]);
+        let by_same = is_known(&[key, value, code]);
+        by_any && !by_same
     }
 
     fn slot(&self, key: &[u8], used: Use) -> (&AtomicU32, u32) {

@@ -17,7 +17,7 @@ use crate::config::Endpoint;
 use crate::files::affects_layout;
 use crate::limits::{LISTED_LOCKS_BYTES, PING_TIMEOUT};
 use crate::net::{Conversation, connect};
-use crate::protocol::{Answer, ReplyError};
+use crate::protocol::{Answer, ReplyError, encode_request};
 
 /// Maximum nesting depth of a reply.
 pub(super) const MAX_DEPTH: usize = 8;
@@ -72,7 +72,24 @@ impl Proxy {
     /// Sends a command and waits up to `time_limit` for the reply. An error reply is returned as `Err`, of the kind
     /// `Unsupported` if the proxy [lacks an option](RequestError::lacks_option).
     pub(super) async fn ask(&mut self, words: &[&[u8]], time_limit: Duration) -> io::Result<Answer> {
-        match within(time_limit, self.0.ask(words)).await? {
+        encode_request(words, &mut self.0.output);
+        self.answer_to(words, time_limit).await
+    }
+
+    /// Like [`Self::ask`] for a pipeline. It fails with the first error.
+    pub(super) async fn ask_all(&mut self, commands: &[Vec<&[u8]>], time_limit: Duration) -> io::Result<Vec<Answer>> {
+        for words in commands {
+            encode_request(words, &mut self.0.output);
+        }
+        let mut answers = Vec::new();
+        for words in commands {
+            answers.push(self.answer_to(words, time_limit).await?);
+        }
+        Ok(answers)
+    }
+
+    async fn answer_to(&mut self, words: &[&[u8]], time_limit: Duration) -> io::Result<Answer> {
+        match within(time_limit, self.0.answer_to(words)).await? {
             Answer::Error(error) if RequestError::Reply(printable(&error)).lacks_option() => {
                 Err(io::Error::new(io::ErrorKind::Unsupported, printable(&error)))
             }

@@ -161,7 +161,7 @@ pub enum Touch {
 
 /// Checks whether the request at the start of `bytes`, which has `words` words, names a key for which `meant` is true.
 /// Key positions come from the command table, which a test compares with the `COMMAND` output of real servers.
-pub fn touches(bytes: &[u8], words: u64, meant: impl Fn(&[u8]) -> bool) -> Touch {
+pub fn touches(bytes: &[u8], words: u64, mut meant: impl FnMut(&[u8]) -> bool) -> Touch {
     let mut request = Words::of(bytes);
     // Hot path: this runs for every request, so it does not allocate.
     let mut lowered = [0; NAME_BYTES];

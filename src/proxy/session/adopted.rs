@@ -2,7 +2,7 @@
 
 mod names;
 mod peers;
-mod pending;
+pub(super) mod pending;
 mod probe;
 pub(super) mod report;
 mod setnx;

@@ -17,7 +17,7 @@ use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::clock::Clock;
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Cause, Idiom, LockCode, RelayedLock, ScriptDigest, ScriptTexts, Survey, shown};
+use crate::command::adopt::{Adopt, Cause, Idiom, RelayedLock, ScriptDigest, ScriptTexts, Survey, shown};
 use crate::command::{CommandLimits, LockCommand};
 use crate::config::{Config, Limits, Tcp, Users};
 use crate::coordinator::Coordinator;
@@ -400,7 +400,7 @@ impl Service {
     /// Counts and logs a command or script that the proxy refused to run on an adopted lock. The application may not
     /// report the error: many treat any error as a lock held by another client.
     pub(super) fn report_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
-        if let Some(remedy) = self.count_refusal([key], command, error) {
+        if let Some(remedy) = error.remedy().and_then(|remedy| self.count_refusal([key], command, error, remedy)) {
             tracing::warn!(
                 key = shown(key),
                 error = error.to_string(),
@@ -411,10 +411,13 @@ impl Service {
     }
 
     /// Likewise for a pending lock's code that has run on the upstream, and that adoption would refuse.
-    pub(super) fn report_future_refusal(&self, code: &LockCode, error: &CommandError) {
-        if let Some(remedy) = self.count_refusal(code.keys(), code.name, error) {
+    pub(super) fn report_future_refusal(&self, keys: &[&[u8]], command: &str, error: &CommandError) {
+        let lacks_right = matches!(error, CommandError::NoPermission { .. });
+        let remedy = if lacks_right { Some("add the key to the user's right `lock`") } else { error.remedy() };
+        if let Some(remedy) = remedy.and_then(|remedy| self.count_refusal(keys.iter().copied(), command, error, remedy))
+        {
             tracing::warn!(
-                key = shown(code.resource.as_bytes()),
+                key = keys.first().map(|key| shown(key)),
                 error = error.to_string(),
                 "lock code is refused after the switch: {remedy}; this is logged once for each kind"
             );
@@ -427,8 +430,8 @@ impl Service {
         keys: impl IntoIterator<Item = &'a [u8]>,
         command: &str,
         error: &CommandError,
+        remedy: &'static str,
     ) -> Option<&'static str> {
-        let remedy = error.remedy()?;
         for key in keys {
             self.switches.note(key, |refusals| refusals.note_error(error));
         }

@@ -17,15 +17,20 @@
 //!
 //! `requests` feeds requests to the gate, `adopting` handles those on adopted locks, and `barrier` admits local
 //! commands. `moving` switches the client between lines, `replies` inspects the replies, and `close` shuts the
-//! connection down. `deferred` sends the writes that follow a change of an adopted lock.
+//! connection down. `deferred` sends the writes that follow a change of an adopted lock, and `pending` relays the
+//! requests on pending keys until the switch, with `queuing`, `switch_watch` and `journal`.
 
 mod adopting;
 mod close;
 mod deferred;
 mod barrier;
+mod journal;
 mod moving;
+mod pending;
+mod queuing;
 mod replies;
 mod requests;
+mod switch_watch;
 
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
@@ -167,9 +172,13 @@ pub(super) struct UpstreamRelay {
     transaction: Option<Box<adopting::LockTransaction>>,
     /// Whether the client has sent a command on an adopted lock.
     uses_adopted: bool,
-    /// The database of the client's last `SELECT`, even if that was pipelined or refused. Only for reports.
+    /// The database of the client's last `SELECT`, even if that was refused in a pipeline or a transaction.
     selected: Option<u32>,
+    /// The previous database, while the next reply is that of a `SELECT`.
+    selected_before: Option<u32>,
     script_lookup: ScriptLookup,
+    /// `None` until the client uses a pending key.
+    pending: Option<Box<pending::PendingKeys>>,
     last_request: LastRequest,
     upstream_auth: UpstreamAuth,
     /// The requests that the proxy has sent to the upstream on its own behalf, such as keep-alives, and whose replies
@@ -220,7 +229,9 @@ impl UpstreamRelay {
             client_state: ClientState::default(),
             transaction: None,
             selected: None,
+            selected_before: None,
             script_lookup: ScriptLookup::Idle,
+            pending: None,
             uses_adopted: false,
             last_request: LastRequest::Handshake,
             upstream_auth: UpstreamAuth::default(),
@@ -439,6 +450,12 @@ impl UpstreamRelay {
         if let ScriptLookup::Running(lookup) = &mut self.script_lookup {
             let _ = lookup.await;
             self.script_lookup = ScriptLookup::Done;
+            self.recheck_gate = true;
+            return;
+        }
+        if let Some(keys) = &mut self.pending
+            && keys.finish_lookup().await
+        {
             self.recheck_gate = true;
             return;
         }

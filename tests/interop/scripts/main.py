@@ -126,10 +126,6 @@ def said(word, holder):
 
 def compare(text, form, direct, adopted):
     (deed, *names), replies = (part.split() for part in form.partition("->")[::2])
-    if STATE in ("Pending", "Switched") and re.search(rb"(?i)['\"]select['\"]", text):
-        assert "`adopt`" in outcome(adopted, text, [KEY], [], None)[0], "a pending lock's script has selected a database"
-        return
-
     for holder in (None, b"me", b"you"):
         if deed == "never":
             request = text, [KEY] + [f"{KEY}:{number}" for number in range(5)], ["me"] + [2_000_000] * 6, holder

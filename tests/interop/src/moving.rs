@@ -33,9 +33,9 @@ async fn follow_the_manual(application: &mut Driver, fleet: &Fleet) -> Result<St
     let balancer = format!("127.0.0.1:{port}");
     application.order(&format!("point 0 {}", proxies[0].port())).await?;
 
-    // Step 2. The upstream already has the scripts.
+    // Step 2. The upstream already has the scripts, which only Dragonfly lists.
     let listed = adopt(&proxies[0].address(), &["list"]).await?;
-    listed.contains("NOSCRIPT").then_some(()).ok_or(listed)?;
+    (Kind::any() == Kind::Dragonfly || listed.contains("NOSCRIPT")).then_some(()).ok_or(listed)?;
     application.order(&format!("reload {}", proxies[0].port())).await?;
     let listed = adopt(&proxies[0].address(), &["list"]).await?;
     let (_, settings) = listed.split_once("\n\n").ok_or(&listed)?;

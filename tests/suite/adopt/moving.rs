@@ -9,9 +9,12 @@ use super::hashes::{ENTER, LEAVE};
 use super::{RELEASE, digest, release, take};
 use crate::common::{PROXY, ended, patient, start};
 
+mod comparison;
 mod list;
 mod pending;
 mod switch;
+mod transactions;
+mod unguarded;
 
 /// The fourth server is the upstream.
 fn relaying(fleet: &Fleet) -> ProxyOptions {
@@ -41,6 +44,7 @@ async fn run(proxy: &Proxy, commands: &str) {
             "ENTER" => ENTER,
             "LEAVE" => LEAVE,
             "SAVE" => "redis.call('set', KEYS[2], 'new') return redis.call('del', KEYS[1])",
+            "OWN" => "redis.pcall('select', ARGV[1]) return redis.call('set', KEYS[1], 'me', 'nx', 'px', 50000)",
             "BOTH" => "for i = 1, 2 do redis.call('set', KEYS[i], 'me', 'nx', 'px', 5000) end",
             "ADD" => "return redis.call('pexpire', KEYS[1], redis.call('pttl', KEYS[1]) + ARGV[1])",
             word => word,

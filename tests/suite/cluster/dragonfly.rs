@@ -56,3 +56,24 @@ async fn full_coverage_is_mentioned_only_where_it_exists() {
     proxy.wait_for_log("shutting down").await;
     assert_eq!(proxy.log().contains("cluster-require-full-coverage"), Kind::any() != Kind::Dragonfly);
 }
+
+#[tokio::test]
+async fn transactions_on_pending_locks_run_on_a_cluster_of_one_shard() {
+    let ((node, _cluster), primaries) = tokio::join!(cluster(1), Fleet::start(Kind::any(), 1));
+    let proxy = start(patient(primaries.addresses()).set("upstream", node).set("adopt_pending", "lock:*")).await;
+    let mut client = proxy.connect().await;
+    for (commands, count) in [
+        ("MULTI;SETNX lock:a me;EXPIRE lock:a 50", 2),
+        ("MULTI;HINCRBY lock:h me 1;EXPIRE lock:h 50", 2),
+        ("MULTI;HINCRBY lock:lasting me 1", 1),
+        ("WATCH lock:a;MULTI;DEL lock:a", 1),
+        ("MULTI;DEL lock:h;INCR data", 2),
+        ("WATCH other;MULTI;INCR other", 1),
+    ] {
+        for command in commands.split(';') {
+            client.call(&command.split(' ').collect::<Vec<_>>()).await;
+        }
+        assert_eq!(client.call(&["EXEC"]).await, Value::Array(vec![Value::Integer(1); count]));
+    }
+    assert_eq!(proxy.counter("adopted_refused").await, 1, "only the lock without an expiry");
+}

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::upstream::show_scripts;
 use super::{entries, report};
 use crate::cli::failover::Proxies;
 use crate::cli::proxy::{Fields, Proxy, duration, printable, table};
@@ -13,6 +14,7 @@ use crate::protocol::Answer;
 use crate::server::shards::{READ_SLOTS, shows_shards};
 
 pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
+    show_scripts(proxies).await?;
     let report = report(proxies, None).await?;
     let relayed = entries(&report, "relayed")?;
     if relayed.is_empty() {
@@ -23,6 +25,12 @@ pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
     print(&table(["PATTERN", "COUNT", "LONGEST TTL", "DATABASES", "LIBRARY", "ADOPTABLE"], &lines));
     if Fields::of(&report)?.number("incomplete") == Some(1) {
         print("The list is full: it lacks further patterns.\n");
+    }
+    if relayed.iter().any(|found| found.number("unseen") == Some(1)) {
+        print(
+            "An unseen script is one that the clients only call by its digest. It works while its lock is pending, and\n\
+             `adopt switch` checks it after one NOSCRIPT. To see a verdict now, send SCRIPT LOAD through this proxy.\n",
+        );
     }
     if has_shards(proxies).await? {
         print(

@@ -46,10 +46,15 @@ pub(super) fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Op
         "expiry" => "has seen a lock without an expiry, which its log names: give it one and restart that proxy",
         "writes" => "has seen a script that both saves data and releases: split it and restart that proxy",
         "databases" => "has seen a name that is locked in two databases: rename one lock and restart the proxies",
+        "scripts" => {
+            "has relayed a script whose text it has not seen: repeat this command once the script has been called again. If its \
+             client does not resend it after NOSCRIPT, restart that client or send SCRIPT LOAD through a proxy"
+        }
         "events" => {
             "has seen a subscription to keyspace events, which adopted locks do not send: leave these locks on the upstream \
              if a program waits for them"
         }
+        "rights" => "has seen a user without the right to lock, which its log names: grant it and restart that proxy",
         "cluster" => {
             "has seen signs of cluster clients, which lock on the upstream's nodes: give the locks a plain client, restart that \
              proxy and let them run"

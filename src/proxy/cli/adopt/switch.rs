@@ -5,24 +5,27 @@
 
 use std::io;
 
+use tokio::time::{Instant, sleep};
+
 use super::obstacles::{UNCHECKABLE, explain, has_other_upstream, lacks_pattern, objections};
-use super::upstream::{in_each_database, key_without_expiry, locks_of};
+use super::upstream::{Databases, key_without_expiry, locks_of, show_scripts};
 use super::{TIMEOUT, entries, report};
 use crate::cli::args::SwitchArgs;
 use crate::cli::failover::Proxies;
 use crate::cli::proxy::{Fields, Proxy, confirm, printable, table};
 use crate::cli::{Exit, log, print};
-use crate::command::adopt::{Cause, switch_key};
+use crate::command::adopt::{Cause, scripts_key, switch_key};
+use crate::limits::{SCRIPTS_ASKING_TIME, SCRIPTS_WAIT_TIME, SWITCH_POLL_INTERVAL};
 use crate::protocol::Answer;
 
 pub(super) async fn switch(proxies: &mut Proxies, args: &SwitchArgs, accepted: &[String]) -> io::Result<Exit> {
     let pattern = &args.pattern;
-    let key = switch_key(pattern.as_bytes());
-    if !may_switch(proxies, args, &key, accepted).await? {
+    show_scripts(proxies).await?;
+    let databases = &Databases::find(proxies).await?;
+    if !set_on_upstream(proxies, databases, args, accepted).await? {
         return Ok(Exit::NotYet);
     }
 
-    in_each_database(proxies, &[b"SET", &key, b"1"]).await?;
     if let Some(reason) = spread(proxies, pattern, accepted).await? {
         log(format_args!("the switch is set on the upstream, but {reason}. Repeat this command before you go on"));
         return Ok(Exit::NotYet);
@@ -40,68 +43,106 @@ pub(super) async fn switch(proxies: &mut Proxies, args: &SwitchArgs, accepted: &
     Ok(Exit::NotYet)
 }
 
-/// Checks the proxies, and asks for confirmation.
-async fn may_switch(proxies: &mut Proxies, args: &SwitchArgs, key: &[u8], accepted: &[String]) -> io::Result<bool> {
-    let mut is_confirmed = args.yes;
-    let mut has_scanned = accepted.iter().any(|it| it == Cause::Expiry.name());
-    let mut objection_to_keys = None;
-    // A proxy may start during the scan or the prompt, so they are checked after each.
+/// Checks the proxies, asks for confirmation, and returns whether the switch is then set.
+async fn set_on_upstream(
+    proxies: &mut Proxies,
+    databases: &Databases,
+    args: &SwitchArgs,
+    accepted: &[String],
+) -> io::Result<bool> {
+    let pattern = &args.pattern;
+    let key = switch_key(pattern.as_bytes());
+    let report = report(proxies, Some(pattern)).await?;
+    show_proxies(&report)?;
+    let all = entries(&report, "proxies")?;
+    let found = databases.run(proxies, &[b"EXISTS", &key]).await?;
+    let unset = found.iter().filter(|it| !matches!(it, Answer::Integer(1))).count();
+
+    // Once locks have moved, only completing the switch is safe.
+    let own = || all.iter().copied().filter(|proxy| !has_other_upstream(*proxy));
+    if unset == 0 || own().any(|proxy| proxy.number("switched") == Some(1)) {
+        return set_unless(proxies, databases, &key, &own().filter_map(lacks_pattern).collect::<Vec<_>>()).await;
+    }
+
+    // The clients can be asked for their scripts, but only after the confirmation.
+    let but_scripts = [accepted, &[Cause::Scripts.name().to_owned()]].concat();
+    let mut obstacles = obstacles_at(&all, &but_scripts);
+    if obstacles.is_empty() && !accepted.iter().any(|it| it == Cause::Expiry.name()) {
+        let remedy = "give the lock one, narrow the pattern if it is data, or pass --accept expiry";
+        let lasting = key_without_expiry(proxies, pattern).await?;
+        obstacles.extend(lasting.map(|key| format!("{} has no expiry: {remedy}", printable(&key))));
+    }
+    if !obstacles.is_empty() {
+        return set_unless(proxies, databases, &key, &obstacles).await;
+    }
+
+    print(UNCHECKABLE);
+    if all.iter().skip(1).any(|proxy| proxy.number("same_upstream").is_none()) {
+        print("Nor could it check that all these proxies have the same upstream.\n");
+    }
+    print(&format!(
+        "\nThis sets {} in {unset} databases of the upstream.\nNew locks then begin on the primaries, and held ones move when \
+         they end. Only stopping their holders undoes that.\n",
+        printable(&key)
+    ));
+    let lacks_scripts = !obstacles_at(&all, accepted).is_empty();
+    if lacks_scripts {
+        print(
+            "First, each proxy answers one call of each unseen script with NOSCRIPT, so that its client resends it.\n",
+        );
+    }
+    if !args.yes && !confirm("Do all clients of these locks use the proxies above, and no others?", "not switched")? {
+        return Ok(false);
+    }
+
+    if lacks_scripts {
+        obstacles = ask_for_scripts(proxies, databases, pattern, accepted).await?;
+    }
+    set_unless(proxies, databases, &key, &obstacles).await
+}
+
+/// Has the clients resend their unseen scripts, and returns the obstacles that are left then.
+async fn ask_for_scripts(
+    proxies: &mut Proxies,
+    databases: &Databases,
+    pattern: &str,
+    accepted: &[String],
+) -> io::Result<Vec<String>> {
+    let key = scripts_key(pattern.as_bytes());
+    let ttl_ms = SCRIPTS_ASKING_TIME.as_millis().to_string();
+    databases.run(proxies, &[b"SET", &key, b"1", b"PX", ttl_ms.as_bytes()]).await?;
+
+    let but_scripts = [accepted, &[Cause::Scripts.name().to_owned()]].concat();
+    let deadline = Instant::now() + SCRIPTS_WAIT_TIME;
     loop {
-        let found = in_each_database(proxies, &[b"EXISTS", key]).await?;
-        let unset = found.iter().filter(|it| !matches!(it, Answer::Integer(1))).count();
-        if unset > 0 && !has_scanned {
-            objection_to_keys = check_expiries(proxies, &args.pattern).await;
-            has_scanned = true;
-        }
-
-        let report = report(proxies, Some(&args.pattern)).await?;
-        show_proxies(&report)?;
+        let report = report(proxies, Some(pattern)).await?;
         let all = entries(&report, "proxies")?;
-
-        // Once this application's locks have moved, only completing the switch is safe.
-        let is_set = unset == 0 || all.iter().any(|it| it.number("switched") == Some(1) && !has_other_upstream(*it));
-        let mut obstacles: Vec<String> = all.iter().filter_map(|proxy| lacks_pattern(*proxy)).collect();
-        if !is_set {
-            obstacles.extend(all.iter().flat_map(|proxy| objections(*proxy, accepted)));
-            obstacles.extend(objection_to_keys.take());
+        let obstacles = obstacles_at(&all, accepted);
+        let is_decided = obstacles.is_empty() || !obstacles_at(&all, &but_scripts).is_empty();
+        if is_decided {
+            databases.run(proxies, &[b"DEL", &key]).await?;
         }
-        for obstacle in &obstacles {
-            log(format_args!("nothing was changed, because {obstacle}"));
+        if is_decided || Instant::now() >= deadline {
+            return Ok(obstacles);
         }
-        if is_set || !obstacles.is_empty() {
-            return Ok(obstacles.is_empty());
-        }
-
-        print(UNCHECKABLE);
-        if all.iter().skip(1).any(|proxy| proxy.number("same_upstream").is_none()) {
-            print("Nor could it check that all these proxies have the same upstream.\n");
-        }
-        print(&format!(
-            "\nThis sets {} in {unset} databases of the upstream.\nNew locks then begin on the primaries, and held ones move when \
-             they end. Only stopping their holders undoes that.\n",
-            printable(key)
-        ));
-        if is_confirmed {
-            return Ok(true);
-        }
-        is_confirmed = confirm("Do all clients of these locks use the proxies above, and no others?", "not switched")?;
-        if !is_confirmed {
-            return Ok(false);
-        }
+        sleep(SWITCH_POLL_INTERVAL).await;
     }
 }
 
-/// Returns an obstacle if a key of `pattern` has no expiry.
-async fn check_expiries(proxies: &Proxies, pattern: &str) -> Option<String> {
-    let remedy = "give the lock one, narrow the pattern if it is data, or pass --accept expiry";
-    match key_without_expiry(proxies, pattern).await {
-        Ok(lasting) => lasting.map(|key| format!("{} has no expiry: {remedy}", printable(&key))),
-        // Reading a pending key needs the right `lock`, which a switch does not.
-        Err(error) => {
-            log(format_args!("the keys on the upstream could not be checked for an expiry: {error}"));
-            None
-        }
+fn obstacles_at(proxies: &[Fields<'_>], accepted: &[String]) -> Vec<String> {
+    let at = |proxy: &Fields<'_>| lacks_pattern(*proxy).map_or_else(|| objections(*proxy, accepted), |it| vec![it]);
+    proxies.iter().flat_map(at).collect()
+}
+
+/// Sets the switch `key` or prints the obstacles, and returns whether it is set.
+async fn set_unless(proxies: &Proxies, databases: &Databases, key: &[u8], obstacles: &[String]) -> io::Result<bool> {
+    for obstacle in obstacles {
+        log(format_args!("nothing was changed, because {obstacle}"));
     }
+    if obstacles.is_empty() {
+        databases.set_together(proxies, key).await?;
+    }
+    Ok(obstacles.is_empty())
 }
 
 /// Stores the switch on the primaries, and has every proxy read it. Returns why some proxy may not know it.
@@ -138,7 +179,10 @@ pub(super) async fn clear(proxies: &mut Proxies, SwitchArgs { pattern, yes, .. }
         return Ok(Exit::NotYet);
     }
     change_on_primaries(proxies, pattern, b"CLEAR").await?;
-    in_each_database(proxies, &[b"DEL", &switch_key(pattern.as_bytes())]).await?;
+    let databases = Databases::find(proxies).await?;
+    for key in [scripts_key(pattern.as_bytes()), switch_key(pattern.as_bytes())] {
+        databases.run(proxies, &[b"DEL", &key]).await?;
+    }
     print("The switch is cleared.\n");
     Ok(Exit::Done)
 }

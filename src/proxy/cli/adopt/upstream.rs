@@ -9,8 +9,9 @@ use tokio::time::sleep;
 use super::TIMEOUT;
 use crate::cli::failover::Proxies;
 use crate::cli::proxy::{Proxy, not_a_proxy};
-use crate::command::adopt::Adopt;
-use crate::limits::{EXPIRY_POLL_INTERVAL, LISTED_LOCKS_DEFAULT};
+use crate::command::adopt::limits::{SCRIPT_BYTES, SCRIPTS_CACHED};
+use crate::command::adopt::{Adopt, ScriptDigest};
+use crate::limits::{LISTED_LOCKS_DEFAULT, SWITCH_POLL_INTERVAL};
 use crate::protocol::Answer;
 
 /// An upstream that accepts more databases probably ignores `SELECT`.
@@ -19,16 +20,42 @@ const DATABASES: u32 = 65_536;
 /// How often in a row a key must lack an expiry, since one may follow its `SETNX`.
 const EXPIRY_READS: usize = 20;
 
-pub(super) async fn in_each_database(proxies: &Proxies, command: &[&[u8]]) -> io::Result<Vec<Answer>> {
-    let mut proxy = Proxy::connect(proxies.current()).await?;
-    let mut answers = Vec::new();
-    for database in 0.. {
-        if !select(&mut proxy, database).await? {
-            break;
+/// The numbers of the upstream's databases.
+pub(super) struct Databases(Vec<String>);
+
+impl Databases {
+    pub(super) async fn find(proxies: &Proxies) -> io::Result<Self> {
+        let mut proxy = Proxy::connect(proxies.current()).await?;
+        let mut count = 0;
+        while select(&mut proxy, count).await? {
+            count += 1;
         }
-        answers.push(proxy.ask(command, TIMEOUT).await?);
+        Ok(Self((0..count).map(|number| number.to_string()).collect()))
     }
-    Ok(answers)
+
+    /// Runs `command` in each, as one pipeline.
+    pub(super) async fn run(&self, proxies: &Proxies, command: &[&[u8]]) -> io::Result<Vec<Answer>> {
+        let mut proxy = Proxy::connect(proxies.current()).await?;
+        if self.0.len() == 1 {
+            return proxy.ask_all(&[command.to_vec()], TIMEOUT).await;
+        }
+        Ok(proxy.ask_all(&self.in_each(command), TIMEOUT).await?.into_iter().skip(1).step_by(2).collect())
+    }
+
+    /// Sets a switch in each, atomically if possible: a relayed script watches one database's, and may select another.
+    pub(super) async fn set_together(&self, proxies: &Proxies, key: &[u8]) -> io::Result<()> {
+        let command: &[&[u8]] = &[b"SET", key, b"1"];
+        if self.0.len() > 1 {
+            // Dragonfly refuses these SELECTs, and those of such a script too. The plain commands report any other error.
+            let transaction = [vec![vec![&b"MULTI"[..]]], self.in_each(command), vec![vec![&b"EXEC"[..]]]].concat();
+            let _ = Proxy::connect(proxies.current()).await?.ask_all(&transaction, TIMEOUT).await;
+        }
+        self.run(proxies, command).await.map(drop)
+    }
+
+    fn in_each<'a>(&'a self, command: &[&'a [u8]]) -> Vec<Vec<&'a [u8]>> {
+        self.0.iter().flat_map(|number| [vec![&b"SELECT"[..], number.as_bytes()], command.to_vec()]).collect()
+    }
 }
 
 /// Scans the upstream for the first locks of `pattern`, each with its database.
@@ -64,11 +91,27 @@ pub(super) async fn key_without_expiry(proxies: &Proxies, pattern: &str) -> io::
             if !matches!(proxy.ask(&[b"PTTL", &key], TIMEOUT).await?, Answer::Integer(-1)) {
                 continue 'keys;
             }
-            sleep(EXPIRY_POLL_INTERVAL).await;
+            sleep(SWITCH_POLL_INTERVAL).await;
         }
         return Ok(Some(key));
     }
     Ok(None)
+}
+
+/// Passes the upstream's scripts through the proxy, if it lists them, as Dragonfly does.
+pub(super) async fn show_scripts(proxies: &mut Proxies) -> io::Result<()> {
+    let mut proxy = Proxy::connect(proxies.choose().await).await?;
+    let Ok(Answer::Array(scripts)) = proxy.ask(&[b"SCRIPT", b"LIST"], TIMEOUT).await else { return Ok(()) };
+
+    // More could evict the scripts that the proxy needs.
+    for script in scripts.iter().take(SCRIPTS_CACHED / 2) {
+        let Answer::Array(fields) = script else { continue };
+        let [Answer::Bulk(digest), Answer::Bulk(text)] = &fields[..] else { continue };
+        if text.len() <= SCRIPT_BYTES && ScriptDigest::parse(digest) == Some(ScriptDigest::of(text)) {
+            proxy.ask(&[b"SCRIPT", b"LOAD", text], TIMEOUT).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the upstream has this database. A server without `SELECT` has one.

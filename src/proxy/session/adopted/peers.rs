@@ -18,6 +18,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -60,7 +61,7 @@ struct State {
 impl State {
     fn awaits_findings(&self, pattern: &[u8]) -> bool {
         let mut pending = self.peers.iter().filter(|(_, (peer, _))| peer.setting_of(pattern) == Some("adopt_pending"));
-        pending.any(|(sender, _)| !self.findings.1.contains_key(sender))
+        pending.any(|(sender, (peer, _))| !peer.is_silent && !self.findings.1.contains_key(sender))
     }
 }
 
@@ -69,6 +70,8 @@ pub(super) struct Peer {
     pub(super) name: String,
     /// Its upstream, at the latest roll call.
     pub(super) upstream: Option<UpstreamIdentity>,
+    /// Whether it has missed a roll call, and answered none since. The next does not wait for it.
+    is_silent: bool,
     /// The [tags](tag) of its patterns.
     tags: Vec<String>,
 }
@@ -98,7 +101,7 @@ impl Peer {
         let (tags, name) = str::from_utf8(content).ok()?.split_once(' ')?;
         let tags =
             tags.split(',').filter(|tag| tag.len() == 17).take(2 * ADOPTED_PATTERNS).map(str::to_owned).collect();
-        Some(Self { name: shown(name.as_bytes()), upstream: None, tags })
+        Some(Self { name: shown(name.as_bytes()), upstream: None, is_silent: false, tags })
     }
 }
 
@@ -119,7 +122,7 @@ impl Peers {
             scripts: Arc::clone(scripts),
             adopt,
             switches: Arc::clone(switches),
-            own: Peer { name, upstream: None, tags },
+            own: Peer { name, upstream: None, is_silent: false, tags },
             check_permits: Semaphore::new(PEERS),
             lookup_permits: Semaphore::new(SCRIPT_LOOKUPS),
             state: Mutex::default(),
@@ -164,7 +167,7 @@ impl Peers {
 
     /// Returns this proxy, and then those that answer now or have been heard recently, each with its findings for `pattern`
     /// if it has sent them. Only one roll call may run at a time.
-    pub(super) async fn roll_call(&self, pattern: &[u8]) -> Vec<(Peer, Option<Findings>)> {
+    pub(super) async fn roll_call(self: &Arc<Self>, pattern: &[u8]) -> Vec<(Peer, Option<Findings>)> {
         let id = SystemEntropy.jitter();
         self.state().findings = (id, HashMap::new());
         self.announce("call");
@@ -179,13 +182,16 @@ impl Peers {
 
         let State { peers, findings: (_, findings), .. } = &mut *self.state();
         let others = peers.iter_mut().map(|(sender, (peer, _))| {
+            peer.is_silent = !findings.contains_key(sender);
             (Peer { upstream: peer.upstream.take(), ..peer.clone() }, findings.remove(sender))
         });
         std::iter::once((Peer { upstream: Some(upstream), ..self.own.clone() }, Some(own))).chain(others).collect()
     }
 
     /// Returns this proxy's findings, and the identity of its upstream.
-    async fn check(&self, pattern: &[u8]) -> (Findings, UpstreamIdentity) {
+    async fn check(self: &Arc<Self>, pattern: &[u8]) -> (Findings, UpstreamIdentity) {
+        join_all(self.switches.unseen(pattern).into_iter().map(|digest| Arc::clone(self).fetch_script(digest))).await;
+        self.switches.judge_seen(pattern, &self.scripts);
         let (mut findings, upstream) = tokio::join!(self.switches.check(pattern), self.switches.upstream.identity());
 
         // Some clients ask any server for its slots, to find out whether it is a cluster.
@@ -254,8 +260,11 @@ impl Peers {
             }
             b"check" => self.answer_check(id, message.slice_ref(content)),
             b"upstream" => state.peers.get_mut(&sender)?.0.upstream = UpstreamIdentity::parse(content),
-            b"findings" if id == state.findings.0 && state.findings.1.len() < PEERS => {
-                state.findings.1.insert(sender, Findings::parse(content)?);
+            b"findings" => {
+                state.peers.entry(sender).and_modify(|(peer, _)| peer.is_silent = false);
+                if id == state.findings.0 && state.findings.1.len() < PEERS {
+                    state.findings.1.insert(sender, Findings::parse(content)?);
+                }
             }
             b"wanted" => {
                 let text = self.scripts.text(ScriptDigest::parse(content)?).and_then(Result::ok);

@@ -27,6 +27,22 @@ pub(super) async fn outcome(
         () = abandoned => None,
     };
     let reply = reply.unwrap_or("-UPSTREAMDOWN a pending lock needs the upstream; the command may have run\r\n".into());
+    let ran = read(code, reply, service)?;
+    Some(ran.map(|Ran { state, replies }| {
+        judge(code, &state, service);
+        replies
+    }))
+}
+
+/// Code that has run on the upstream.
+pub(in crate::session) struct Ran {
+    /// The lock's state before it.
+    pub(in crate::session) state: Bytes,
+    pub(in crate::session) replies: Vec<Reply>,
+}
+
+/// Decodes the guard's reply. Returns `None` if the lock has moved.
+pub(in crate::session) fn read(code: &LockCode, reply: Bytes, service: &Service) -> Option<Result<Ran, Reply>> {
     if integer_in(&reply).and_then(|number| service.switches.note_set(code.resource.as_bytes(), number)).is_some() {
         return None;
     }
@@ -42,7 +58,16 @@ pub(super) async fn outcome(
         return Some(Err(Reply::NullArray));
     }
 
-    match service.switches.dry_run(code, text_in(state)) {
+    let decoded = |(index, reply): (usize, &Bytes)| {
+        let own = integer_in(reply).map(Reply::Integer).or_else(|| code.outside_script(index, reply));
+        own.unwrap_or_else(|| Reply::Relayed(reply.clone()))
+    };
+    Some(Ok(Ran { state: state.slice_ref(text_in(state)), replies: replies.iter().enumerate().map(decoded).collect() }))
+}
+
+/// Reports what the switch would change about `code`, which has run in this `state`.
+pub(in crate::session) fn judge(code: &LockCode, state: &[u8], service: &Service) {
+    match service.switches.dry_run(code, state) {
         Ok(found) => {
             if found.saves_after_release {
                 service.report_save_after_release(code.resource.as_bytes());
@@ -51,13 +76,8 @@ pub(super) async fn outcome(
                 service.report_missing_expiry(code.resource.as_bytes());
             }
         }
-        Err(error) => service.report_future_refusal(code, &error),
+        Err(error) => service.report_future_refusal(&code.keys().collect::<Vec<_>>(), code.name, &error),
     }
-    let decoded = |(index, reply): (usize, &Bytes)| {
-        let own = integer_in(reply).map(Reply::Integer).or_else(|| code.outside_script(index, reply));
-        own.unwrap_or_else(|| Reply::Relayed(reply.clone()))
-    };
-    Some(Ok(replies.iter().enumerate().map(decoded).collect()))
 }
 
 fn text_in(bulk: &[u8]) -> &[u8] {

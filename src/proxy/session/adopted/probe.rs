@@ -1,12 +1,14 @@
-//! Identifies the upstream, so that a switch can tell applications apart.
+//! What the proxy reads on the upstream about a switch. It uses connections of its own, since a client's may be in a
+//! transaction.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::time::timeout;
 
-use crate::command::adopt::ScriptDigest;
+use crate::command::adopt::{ScriptDigest, scripts_key, switch_key};
 use crate::config::Upstream;
-use crate::limits::{LINE_BYTES, UPSTREAM_IDENTITY_TIME};
+use crate::limits::{LINE_BYTES, SWITCH_READ_TIME};
 use crate::net::Conversation;
 use crate::protocol::Answer;
 use crate::relay::{ConnectOptions, Upstreams};
@@ -15,6 +17,10 @@ pub(in crate::session) struct UpstreamProbe {
     upstreams: Option<Arc<Upstreams>>,
     /// A digest of the configured addresses or service.
     name: String,
+    /// Whether the upstream has refused a switch key beside another, with `CROSSSLOT`.
+    pub(in crate::session) has_slots: AtomicBool,
+    /// Whether a switch has been read, which shows that.
+    pub(in crate::session) has_been_read: AtomicBool,
 }
 
 /// What tells one application's upstream from another's.
@@ -52,24 +58,65 @@ impl UpstreamProbe {
         if let Some(Upstream::Service(service)) = upstream {
             parts.push(service.name.clone());
         }
-        Self { upstreams, name: ScriptDigest::of(parts.join(" ").as_bytes()).to_string() }
+        Self {
+            upstreams,
+            name: ScriptDigest::of(parts.join(" ").as_bytes()).to_string(),
+            has_slots: AtomicBool::new(false),
+            has_been_read: AtomicBool::new(false),
+        }
+    }
+
+    pub(in crate::session) fn has_slots(&self) -> bool {
+        self.has_slots.load(Ordering::Relaxed)
+    }
+
+    /// Reads a switch as a client with these `options`. Returns `None` if the upstream does not show it.
+    pub(super) async fn is_set(&self, pattern: &[u8], options: &ConnectOptions) -> Option<bool> {
+        let switch = switch_key(pattern);
+        if !self.has_slots() {
+            // The second key shows whether there are slots.
+            match self.ask(&[b"EXISTS", &switch, &scripts_key(pattern)], options).await {
+                Some(Answer::Integer(count)) => {
+                    self.has_been_read.store(true, Ordering::Relaxed);
+                    if count == 0 {
+                        return Some(false);
+                    }
+                }
+                Some(Answer::Error(error)) if error.starts_with(b"CROSSSLOT") => {
+                    self.has_slots.store(true, Ordering::Relaxed);
+                    self.has_been_read.store(true, Ordering::Relaxed);
+                }
+                _ => {}
+            }
+        }
+        self.exists(&switch, options).await
+    }
+
+    pub(super) async fn exists(&self, key: &[u8], options: &ConnectOptions) -> Option<bool> {
+        let mut answer = self.ask(&[b"EXISTS", key], options).await;
+
+        // A pipelined or queued SELECT may have been refused. Every database gets the keys.
+        if answer.is_none() && options.database.is_some() {
+            answer = self.ask(&[b"EXISTS", key], &ConnectOptions { database: None, ..options.clone() }).await;
+        }
+        if let Answer::Integer(count) = answer? { Some(count > 0) } else { None }
     }
 
     pub(super) async fn identity(&self) -> UpstreamIdentity {
-        let info = self.ask(&[b"INFO", b"replication"]).await;
+        let info = self.ask(&[b"INFO", b"replication"], &ConnectOptions::default()).await;
         UpstreamIdentity {
             name: self.name.clone(),
             replication_id: info.and_then(|it| field_of(&it, "master_replid:")),
         }
     }
 
-    async fn ask(&self, words: &[&[u8]]) -> Option<Answer> {
+    async fn ask(&self, words: &[&[u8]], options: &ConnectOptions) -> Option<Answer> {
         let upstreams = Arc::clone(self.upstreams.as_ref().filter(|upstreams| !upstreams.is_hung())?);
         let answer = async {
-            let opened = upstreams.share(ConnectOptions::default()).await.ok()?;
+            let opened = upstreams.share(options.clone()).await.ok()?;
             Conversation::new(opened.line, LINE_BYTES, 1).ask(words).await.ok()
         };
-        timeout(UPSTREAM_IDENTITY_TIME, answer).await.ok()?
+        timeout(SWITCH_READ_TIME, answer).await.ok()?
     }
 }
 

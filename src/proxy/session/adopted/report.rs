@@ -74,7 +74,9 @@ fn entry(pattern: &[u8], found: &Surveyed) -> Reply {
     let (verdict, reason) = match &found.verdict {
         Verdict::Refused(reason) => ("no", &**reason),
         _ if pattern.iter().all(|byte| b"*:".contains(byte)) => ("no", "give the locks a prefix that no data has"),
-        Verdict::Unseen => ("unknown", "a script's text has not passed this proxy, so its calls would get NOSCRIPT"),
+        Verdict::Unseen => {
+            found.doubt().map_or(("yes", "an unseen script is not checked yet"), |doubt| ("unknown", doubt))
+        }
         Verdict::Accepted => found.doubt().map_or(("yes", ""), |doubt| ("unknown", doubt)),
     };
     map([
@@ -89,6 +91,7 @@ fn entry(pattern: &[u8], found: &Surveyed) -> Reply {
         ("library", found.library.map_or(Reply::Null, bulk)),
         ("adoptable", bulk(verdict)),
         ("reason", bulk(reason)),
+        ("unseen", Reply::Integer((found.verdict == Verdict::Unseen).into())),
     ])
 }
 

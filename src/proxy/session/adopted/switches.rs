@@ -1,6 +1,6 @@
 //! What this proxy knows about each pending pattern: whether its switch is set, and what setting it would break.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,30 +10,57 @@ use tokio::time::{sleep, timeout};
 
 use super::probe::UpstreamProbe;
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, DryRun, LockCode, Refusals, SwitchChange, SwitchKeys, shown};
+use crate::command::adopt::limits::{HANDED_OVER_SCRIPTS, SCRIPT_BYTES};
+use crate::command::adopt::{
+    Adopt, Cause, DryRun, LockCode, Passage, Refusals, ScriptDigest, ScriptTexts, SwitchChange, SwitchKeys,
+    scripts_key, shown, switch_key,
+};
 use crate::coordinator::Coordinator;
-use crate::limits::{PEER_INTERVAL, RECONNECT_MAX, SWITCH_CHECK_TIME, UPSTREAM_HANG_TIME};
+use crate::limits::{PEER_INTERVAL, RECONNECT_MAX, SWITCH_CHECK_TIME, UNSEEN_SCRIPTS, UPSTREAM_HANG_TIME};
 use crate::primary::MaxTtl;
 use crate::protocol::Reply;
+use crate::relay::ConnectOptions;
 
 pub(crate) struct Switches {
     coordinator: Arc<Coordinator>,
     adopt: Arc<Adopt>,
     max_ttl: MaxTtl,
     patterns: HashMap<Bytes, Pending>,
-    pub(super) upstream: UpstreamProbe,
-    /// Whether the upstream has refused a switch key beside a lock, with `CROSSSLOT`.
-    pub(in crate::session) has_slots: AtomicBool,
+    pub(in crate::session) upstream: UpstreamProbe,
+    /// The scripts that have been loaded on the upstream, which sees them only inside the guard.
+    loaded: Mutex<HashSet<ScriptDigest>>,
 }
 
 #[derive(Default)]
 struct Pending {
     /// A switch stays set for this proxy, even if the servers lose it.
     is_set: AtomicBool,
+    unseen: Mutex<HashMap<ScriptDigest, UnseenCall>>,
     refusals: Mutex<Refusals>,
 }
 
+/// One call of a script whose text the proxy has not seen.
+struct UnseenCall {
+    words: Vec<Bytes>,
+    database: u32,
+    asking: Asking,
+}
+
+/// Whether a client has been asked for a script's text, with `NOSCRIPT`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asking {
+    /// No `adopt switch` has found the text missing.
+    Unneeded,
+    Possible,
+    /// It is not repeated, since the client may have failed.
+    Done,
+}
+
 impl Pending {
+    fn unseen(&self) -> MutexGuard<'_, HashMap<ScriptDigest, UnseenCall>> {
+        self.unseen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn refusals(&self) -> MutexGuard<'_, Refusals> {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -85,7 +112,7 @@ impl Switches {
             max_ttl,
             patterns: adopt.pending_patterns().iter().map(|pattern| (pattern.clone(), Pending::default())).collect(),
             upstream,
-            has_slots: AtomicBool::new(false),
+            loaded: Mutex::default(),
         })
     }
 
@@ -93,6 +120,86 @@ impl Switches {
         let key = code.resource.as_bytes();
         let known = self.of(key).position(|pending| pending.is_set.load(Ordering::Relaxed));
         code.for_upstream(&self.adopt.switches(key), known, form)
+    }
+
+    /// Whether the script with this `text` is yet to be loaded on the upstream. Some programs generate one for each call, so
+    /// only the first are.
+    pub(in crate::session) fn begin_loading(&self, text: &[u8]) -> bool {
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        loaded.len() < HANDED_OVER_SCRIPTS && loaded.insert(ScriptDigest::of(text))
+    }
+
+    /// Whether `pattern` is pending, and not known to be switched.
+    pub(in crate::session) fn is_unset(&self, pattern: &[u8]) -> bool {
+        self.patterns.get(pattern).is_some_and(|pending| !pending.is_set.load(Ordering::Relaxed))
+    }
+
+    pub(in crate::session) fn are_unset(&self, patterns: &[Bytes]) -> bool {
+        patterns.iter().all(|pattern| self.is_unset(pattern))
+    }
+
+    /// Whether one of the switches of `key` is known to be set.
+    pub(in crate::session) fn is_switched(&self, key: &[u8]) -> bool {
+        self.of(key).any(|pending| pending.is_set.load(Ordering::Relaxed))
+    }
+
+    /// Returns the pending patterns that are not known to be switched.
+    pub(in crate::session) fn unset(&self) -> Vec<Bytes> {
+        self.patterns.keys().filter(|pattern| self.is_unset(pattern)).cloned().collect()
+    }
+
+    /// Reads the switches of `patterns`. Returns whether all are unset, or `None` if the upstream does not show one.
+    pub(in crate::session) async fn read_on_upstream(
+        self: Arc<Self>,
+        patterns: Vec<Bytes>,
+        client: ConnectOptions,
+    ) -> Option<bool> {
+        let found = join_all(patterns.iter().map(|pattern| self.upstream.is_set(pattern, &client))).await;
+        for (pattern, _) in patterns.iter().zip(&found).filter(|(_, is_set)| **is_set == Some(true)) {
+            self.note_switched(pattern);
+        }
+
+        let are_unset = self.are_unset(&patterns);
+        if are_unset && found.contains(&None) { None } else { Some(are_unset) }
+    }
+
+    pub(in crate::session) fn note_switched(&self, pattern: &[u8]) {
+        if let Some(pending) = self.patterns.get(pattern) {
+            pending.is_set.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a check has found this script's text missing, and no client has been asked for it.
+    pub(in crate::session) fn may_ask_for(&self, digest: ScriptDigest) -> bool {
+        let is_possible =
+            |pending: &Pending| pending.unseen().get(&digest).is_some_and(|it| it.asking == Asking::Possible);
+        self.patterns.values().any(is_possible)
+    }
+
+    /// Returns whether the caller is the first to ask a client for this script's text.
+    pub(in crate::session) fn begin_asking_for(&self, digest: ScriptDigest) -> bool {
+        let mut is_first = false;
+        for pending in self.patterns.values() {
+            if let Some(call) = pending.unseen().get_mut(&digest) {
+                is_first |= std::mem::replace(&mut call.asking, Asking::Done) == Asking::Possible;
+            }
+        }
+        is_first
+    }
+
+    /// Returns whether no confirmed `adopt switch` wants the texts of the scripts on `keys`.
+    pub(in crate::session) async fn spares_scripts(
+        self: Arc<Self>,
+        keys: Vec<Bytes>,
+        client: ConnectOptions,
+    ) -> Option<bool> {
+        let patterns: BTreeSet<&Bytes> = keys.iter().flat_map(|key| self.adopt.pending_patterns_of(key)).collect();
+        for pattern in patterns {
+            if self.upstream.exists(&scripts_key(pattern), &client).await? {
+                return Some(false);
+            }
+        }
+        Some(true)
     }
 
     /// Remembers that the upstream has shown the switch of `key` with this number. Returns `None` if there is none.
@@ -113,8 +220,84 @@ impl Switches {
         self.patterns.iter().for_each(|(pattern, pending)| note(pattern, &mut pending.refusals()));
     }
 
+    /// Keeps a call of an unseen script, to judge it when its text is known. Returns whether it is the script's first.
+    pub(in crate::session) fn note_unseen(&self, digest: ScriptDigest, words: &[Bytes], database: u32) -> bool {
+        let mut is_first = false;
+        for pending in words.iter().skip(3).flat_map(|word| self.of(word)) {
+            let mut unseen = pending.unseen();
+            if unseen.contains_key(&digest) {
+                continue;
+            }
+            if unseen.len() >= UNSEEN_SCRIPTS {
+                pending.refusals().note(Cause::Scripts);
+                continue;
+            }
+
+            let longest = SCRIPT_BYTES / words.len();
+            let kept = words.iter().map(|word| Bytes::copy_from_slice(word.get(..longest).unwrap_or(word)));
+            unseen.insert(digest, UnseenCall { words: kept.collect(), database, asking: Asking::Unneeded });
+            is_first = true;
+        }
+        is_first
+    }
+
+    pub(in crate::session) fn forget_unseen(&self, digest: ScriptDigest) {
+        for pending in self.patterns.values() {
+            pending.unseen().remove(&digest);
+        }
+    }
+
+    pub(super) fn unseen(&self, pattern: &[u8]) -> Vec<ScriptDigest> {
+        self.patterns.get(pattern).map(|pending| pending.unseen().keys().copied().collect()).unwrap_or_default()
+    }
+
+    /// Judges the kept calls of those scripts that are known by now.
+    pub(super) fn judge_seen(&self, pattern: &[u8], texts: &ScriptTexts) {
+        let Some(pending) = self.patterns.get(pattern) else { return };
+        let seen: Vec<_> = pending.unseen().extract_if(|digest, _| texts.knows(*digest)).collect();
+        for (_, UnseenCall { words, database, .. }) in seen {
+            let judged = match self.adopt.passage(&words, usize::MAX, texts, database) {
+                Passage::Refused(error) => Err(error),
+                passage => passage.codes().iter().try_for_each(|code| self.foresee(code)),
+            };
+            if let Err(error) = judged
+                && let Some(remedy) = error.remedy()
+            {
+                tracing::warn!(error = error.to_string(), "lock code is refused after the switch: {remedy}");
+                pending.refusals().note_error(&error);
+            }
+        }
+    }
+
+    /// Like [`Self::dry_run`], for code that has run without the guard, and so in an unknown state.
+    pub(in crate::session) fn foresee(&self, code: &LockCode) -> Result<(), CommandError> {
+        for held in code.trial_states() {
+            match code.dry_run_on(held.as_ref(), self.coordinator.wall_clock_ms()) {
+                Ok(found) => self.note(code.resource.as_bytes(), |refusals| {
+                    refusals.note_ttl(found.ttl_ms.unwrap_or(0));
+                    if found.saves_after_release {
+                        refusals.note(Cause::Writes);
+                    }
+                }),
+                Err(error) if held.is_none() || matches!(error, CommandError::AdoptedScript { .. }) => {
+                    return Err(error);
+                }
+                // The lock may never have that holder.
+                Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Returns what adoption would make of `code`, which has run on the upstream in this `state`.
     pub(super) fn dry_run(&self, code: &LockCode, state: &[u8]) -> Result<DryRun, CommandError> {
+        // A real state is better evidence than the trials of a kept call.
+        if let Some(digest) = code.digest() {
+            for pending in self.of(code.resource.as_bytes()) {
+                pending.unseen().remove(&digest);
+            }
+        }
+
         let largest_ms = self.largest_ttl_ms();
         match code.dry_run(state, self.coordinator.wall_clock_ms())? {
             DryRun { ttl_ms: Some(ttl_ms), .. } if ttl_ms > largest_ms => {
@@ -163,13 +346,20 @@ impl Switches {
     /// Reads the switch, and tries whether the primaries can grant.
     pub(super) async fn check(&self, pattern: &[u8]) -> Findings {
         let Some(pending) = self.patterns.get(pattern) else { return Findings::default() };
+        for call in pending.unseen().values_mut().filter(|call| call.asking == Asking::Unneeded) {
+            call.asking = Asking::Possible;
+        }
+
         let trial = timeout(SWITCH_CHECK_TIME, async {
             self.read(pattern, pending).await?;
             self.coordinator.check_can_grant().await
         });
         let trial = trial.await.unwrap_or_else(|_| Err(format!("no quorum has answered within {SWITCH_CHECK_TIME:?}")));
 
-        let refusals = pending.refusals();
+        let mut refusals = pending.refusals().clone();
+        if !pending.unseen().is_empty() {
+            refusals.note(Cause::Scripts);
+        }
         Findings {
             is_switched: pending.is_set.load(Ordering::Relaxed),
             causes: refusals.causes(self.largest_ttl_ms()).map(str::to_owned).collect(),

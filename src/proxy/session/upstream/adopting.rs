@@ -6,27 +6,33 @@
 //! another server. **Any other** runs on the upstream, and its lock commands are held back. They run after the upstream
 //! has executed its part, and their replies are interleaved with the upstream's. A lock is therefore released after the
 //! writes that it protects, and not at all if those are discarded.
+//!
+//! Until the switch, a pending lock's commands are [queued on the upstream](super::queuing) instead, where that is safe.
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
 
+use super::journal::Role;
+use super::pending::{Way, shows_client_kind, words_in};
+use super::switch_watch::SwitchWatch;
 use super::{InternalRequest, ReadFor, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::adopt::{
-    Adopt, Adopted, Cause, ExecElement, LockCode, RelayedCall, RelayedLock, ScriptDigest, ScriptTexts, Touch,
-    UpstreamReply, Watchdog, shown, touches,
+    Adopt, Adopted, Cause, ExecElement, LockCode, RelayedCall, RelayedLock, ScriptDigest, ScriptTexts, SwitchKeys,
+    Touch, UpstreamReply, Watchdog, shown, touches,
 };
-use crate::command::{CommandError, LockCommand};
+use crate::command::{CommandError, Effect, LockCommand};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES, LOCK_SCRIPT_BYTES};
-use crate::lock::Moment;
-use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Words, encode_request};
+use crate::lock::{Moment, Resource};
+use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Version, Words, encode_request};
 use crate::router::Route;
 use crate::session::Service;
+use crate::session::adopted::pending::{self, Ran};
 use crate::session::client::ClientStream;
 use crate::session::mode::ConnectionState;
 
-const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";
+pub(super) const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";
 
 /// Whether the other proxies have been asked for the script of the client's next request.
 pub(super) enum ScriptLookup {
@@ -44,7 +50,12 @@ pub(super) struct LockTransaction {
     codes: Vec<LockCode>,
     /// Describes how to assemble the reply to `EXEC`. There is one entry per queued lock command: where its reply comes
     /// from, and how many ordinary commands, which the upstream answers, follow it before the next lock command.
-    queued: Vec<(ExecElement, usize)>,
+    /// The source is `None` for one of `guarded`.
+    queued: Vec<(Option<ExecElement>, usize)>,
+    /// The commands that are queued on the upstream inside the guard.
+    guarded: Vec<LockCode>,
+    /// The guarded command that the upstream's next reply answers.
+    sent: Option<LockCode>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -62,14 +73,13 @@ enum TransactionStage {
 }
 
 impl LockTransaction {
-    fn watched(&self) -> Option<&LockCode> {
+    pub(super) fn watched(&self) -> Option<&LockCode> {
         self.codes.first().filter(|_| self.stage != TransactionStage::Relayed)
     }
 
     /// Queues one lock command of the transaction, and returns the reply to it. `parts` has one entry per lock that the
     /// command names (a `DEL` may name several).
-    fn queue(&mut self, parts: Vec<LockCode>) -> Result<RelayEvent, CommandError> {
-        let size: usize = self.codes.iter().chain(&parts).map(LockCode::size).sum();
+    pub(super) fn queue(&mut self, parts: Vec<LockCode>) -> Result<RelayEvent, CommandError> {
         let code = parts.first().ok_or(CommandError::Syntax)?;
         if code.name == "watch" {
             return Ok(error("ERR WATCH inside MULTI is not allowed"));
@@ -77,13 +87,44 @@ impl LockTransaction {
         if self.watched().is_some_and(|watched| parts.iter().any(|part| part.resource != watched.resource)) {
             return Err(transaction_error(self.watched().unwrap_or(code), WATCHED_ALONE));
         }
-        let is_full = self.queued.len().max(self.codes.len()) + parts.len() > ADOPTED_QUEUED;
-        if is_full || size > ADOPTED_QUEUED_BYTES {
-            return Err(transaction_error(code, "this transaction has too many commands on locks, or too long ones"));
-        }
+        self.check_capacity(&parts)?;
         let locks: Vec<usize> = parts.into_iter().map(|part| self.append(part)).collect();
-        self.queued.push((if let [lock] = locks[..] { ExecElement::Lock(lock) } else { ExecElement::Sum(locks) }, 0));
+        let element = if let [lock] = locks[..] { ExecElement::Lock(lock) } else { ExecElement::Sum(locks) };
+        self.queued.push((Some(element), 0));
         Ok(RelayEvent::Reply(Reply::Status("QUEUED".into())))
+    }
+
+    /// Counts a command if the upstream's `reply` shows that it is queued. Dragonfly rejects some and still runs the others.
+    /// Returns a guarded command that was not queued.
+    pub(super) fn note_reply(&mut self, reply: &[u8]) -> Option<LockCode> {
+        let sent = self.sent.take();
+        if reply != b"+QUEUED\r\n" {
+            return sent;
+        }
+
+        self.note_queued(sent);
+        None
+    }
+
+    /// Counts a command that is queued on the upstream, with its code if that is inside the guard.
+    pub(super) fn note_queued(&mut self, guarded: Option<LockCode>) {
+        if let Some(code) = guarded {
+            self.guarded.push(code);
+            self.queued.push((None, 0));
+        } else if let Some((_, relayed_after)) = self.queued.last_mut() {
+            *relayed_after += 1;
+        }
+    }
+
+    fn check_capacity(&self, parts: &[LockCode]) -> Result<(), CommandError> {
+        let size: usize = self.codes.iter().chain(&self.guarded).chain(parts).map(LockCode::size).sum();
+        let is_full = self.queued.len().max(self.codes.len()) + parts.len() > ADOPTED_QUEUED;
+        match parts.first().filter(|_| is_full || size > ADOPTED_QUEUED_BYTES) {
+            Some(code) => {
+                Err(transaction_error(code, "this transaction has too many commands on locks, or too long ones"))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Adds the lock command `code` to the transaction's queued commands for the same lock. Returns that lock's index
@@ -101,18 +142,62 @@ impl LockTransaction {
         self.codes.len() - 1
     }
 
+    /// Takes the guards' replies out of the upstream's, and holds back the commands whose lock has moved. Returns whether that
+    /// is all of them.
+    fn resolve_guarded(&mut self, relayed: &mut Vec<Bytes>, service: &Service, version: Version) -> bool {
+        let following: usize = self.queued.iter().map(|(_, relayed_after)| relayed_after).sum();
+        let mut position = relayed.len().saturating_sub(following + self.guarded.len());
+        let mut have_all_moved = !self.guarded.is_empty();
+        let mut guarded = std::mem::take(&mut self.guarded).into_iter();
+        let mut queued = std::mem::take(&mut self.queued);
+
+        // Adoption evaluates a lock's commands together, on its state before the first.
+        let mut ran = Self::default();
+        let mut states = Vec::new();
+        for (element, relayed_after) in &mut queued {
+            if element.is_none()
+                && position < relayed.len()
+                && let Some(code) = guarded.next()
+            {
+                let outcome = pending::read(&code, relayed.remove(position), service);
+                have_all_moved &= outcome.is_none();
+                *element = Some(match outcome {
+                    None => ExecElement::Lock(self.append(code)),
+                    Some(Err(error)) => encoded(&error, version),
+                    Some(Ok(Ran { state, replies })) => {
+                        if ran.append(code) == states.len() {
+                            states.push(state);
+                        }
+                        encoded(replies.first().unwrap_or(&Reply::Null), version)
+                    }
+                });
+            }
+            position += *relayed_after;
+        }
+
+        ran.codes.iter().zip(states).for_each(|(code, state)| pending::judge(code, &state, service));
+        self.queued = queued;
+        have_all_moved
+    }
+
     /// Converts the transaction into one request that runs its queued lock commands. `relayed` holds the elements of
     /// the upstream's reply to `EXEC` for the transaction's other commands. They are interleaved with the lock
     /// commands' replies in request order.
-    fn into_route(self, relayed: Vec<Bytes>) -> Route {
+    fn into_event(self, relayed: Vec<Bytes>) -> RelayEvent {
         let before = relayed.len().saturating_sub(self.queued.iter().map(|(_, relayed_after)| relayed_after).sum());
         let mut relayed = relayed.into_iter().map(ExecElement::Upstream);
         let mut elements: Vec<_> = relayed.by_ref().take(before).collect();
         for (element, relayed_after) in self.queued {
-            elements.push(element);
+            elements.extend(element);
             elements.extend(relayed.by_ref().take(relayed_after));
         }
-        route(Adopted::Transaction(self.codes, elements))
+        if !self.codes.is_empty() {
+            return RelayEvent::Routed(route(Adopted::Transaction(self.codes, elements)));
+        }
+
+        let reply =
+            |element| if let ExecElement::Upstream(reply) = element { Reply::Relayed(reply) } else { Reply::Null };
+        RelayEvent::Reply(Reply::Array(elements.into_iter().map(reply).collect()))
     }
 }
 
@@ -120,6 +205,41 @@ impl UpstreamRelay {
     /// Returns the adopted locks that the client's open transaction watches or has queued commands for.
     pub(in crate::session) fn transaction_locks(&self) -> &[LockCode] {
         self.transaction.as_ref().map_or(&[], |transaction| &transaction.codes)
+    }
+
+    pub(super) fn check_transaction_capacity(&self, parts: &[LockCode]) -> Result<(), CommandError> {
+        self.transaction.as_deref().unwrap_or(&LockTransaction::default()).check_capacity(parts)
+    }
+
+    /// Queues a pending lock's command in the upstream's transaction, inside the guard.
+    pub(super) fn queue_guarded(
+        &mut self,
+        session: &SessionView<'_>,
+        words: &[Bytes],
+        watch: SwitchWatch,
+    ) -> Result<(), CommandError> {
+        let service = session.service;
+        let adopt = service.adopt.as_ref().ok_or(CommandError::Syntax)?;
+        let codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts);
+        let code =
+            codes.and_then(|mut codes| codes.pop().ok_or(CommandError::Syntax)).inspect_err(|_| self.mode.poison())?;
+        self.note_pending(words, adopt, service);
+        self.check_names(std::slice::from_ref(&code), service, service.clock.now());
+
+        // Behind the watch, all guards must find the same switch, even if the proxy has just learned of one.
+        let request = if watch == SwitchWatch::Active {
+            code.for_upstream(&adopt.switches(code.resource.as_bytes()), None, SwitchKeys::Declared)
+        } else {
+            service.switches.request_for(&code, SwitchKeys::Declared)
+        };
+        let mut encoded = BytesMut::new();
+        encode_request(&request.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut encoded);
+        self.internal_requests.extend_from_slice(&encoded);
+        self.mode.sent(Effect::None);
+        self.record_guard(encoded, &code);
+
+        self.transaction.get_or_insert_default().sent = Some(code);
+        Ok(())
     }
 
     /// Intercepts the request that starts with `head` if it belongs to a transaction on adopted locks and the proxy
@@ -164,7 +284,14 @@ impl UpstreamRelay {
             let is_whole = prepare_script_command(unseen, head, &session.service.scripts);
             return (!is_whole && unseen.len() <= limits.request_bytes).then_some(RelayStep::ReadMore);
         }
-        if shows_client_kind(head, adopt) && unseen.len() <= limits.request_bytes && words_in(unseen).is_none() {
+        if (head.word(0), head.words) == (b"multi", 1)
+            && !adopt.pending_patterns().is_empty()
+            && let Some(step) = self.watch_before_multi(adopt, unseen, session)
+        {
+            return Some(step);
+        }
+        let is_awaited = shows_client_kind(head) && !adopt.pending_patterns().is_empty();
+        if is_awaited && unseen.len() <= limits.request_bytes && words_in(unseen).is_none() {
             return Some(RelayStep::ReadMore);
         }
 
@@ -172,6 +299,12 @@ impl UpstreamRelay {
         let inspected = unseen.get(..limits.request_bytes).unwrap_or(unseen);
         let touch = self.touch(adopt, inspected, head);
         self.uses_adopted |= touch == Touch::Some;
+        match self.way_of(adopt, unseen, head, touch, session) {
+            Way::Relayed => return None,
+            Way::Step(step) => return Some(step),
+            Way::Adopted => {}
+        }
+
         match touch {
             Touch::None => None,
             Touch::Incomplete if unseen.len() <= limits.request_bytes => Some(RelayStep::ReadMore),
@@ -191,13 +324,14 @@ impl UpstreamRelay {
                     self.begin_reading(ReadFor::Adopted)
                 }
                 (state, Touch::Some) => self.begin_reading(ReadFor::Misplaced(state)),
-                (state, _) => self.refuse_unseen(session, head, state),
+                // The proxy cannot tell whether the request names an adopted lock.
+                _ => self.refuse_unread(session, head, CommandError::AdoptedKeysUnseen(limits.request_bytes)),
             }),
         }
     }
 
     /// Whether an `EVALSHA` must wait for its script. Behind a balancer, the client may have loaded it through another proxy.
-    fn awaits_script(&mut self, adopt: &Adopt, request: &[u8], service: &Service) -> bool {
+    pub(super) fn awaits_script(&mut self, adopt: &Adopt, request: &[u8], service: &Service) -> bool {
         match self.script_lookup {
             // Idle → Running.
             ScriptLookup::Idle => {
@@ -214,8 +348,8 @@ impl UpstreamRelay {
     }
 
     /// Passes the names in a command to the checks that warn of them.
-    pub(in crate::session) fn check_names(&self, command: &Adopted, service: &Service, now: Moment) {
-        for code in command.codes() {
+    pub(in crate::session) fn check_names(&self, codes: &[LockCode], service: &Service, now: Moment) {
+        for code in codes {
             let is_pending = service.adopt.as_ref().is_some_and(|adopt| adopt.is_pending(code.resource.as_bytes()));
             let credentials = (!is_pending).then_some(&self.client_state.identity().credentials);
             // An operator's GET in the wrong database must not prevent the switch.
@@ -235,11 +369,18 @@ impl UpstreamRelay {
         RelayedCall { request, database: self.database(), adopt: service.adopt.as_deref(), texts: &service.scripts }
     }
 
-    /// Lists a pending lock too, so that a ttl above `max_ttl_ms` shows before the switch.
-    fn survey_pending(&self, words: &[Bytes], adopt: &Adopt, service: &Service) {
-        if !adopt.pending_patterns().is_empty()
-            && adopt.is_pending(adopt.key_in(words))
-            && words.len() > 2
+    /// Lists a pending lock too, so that a ttl above `max_ttl_ms` shows before the switch, and loads its script.
+    fn note_pending(&mut self, words: &[Bytes], adopt: &Adopt, service: &Service) {
+        if adopt.pending_patterns().is_empty() || !adopt.is_pending(adopt.key_in(words)) {
+            return;
+        }
+
+        if let [name, text, ..] = words
+            && matches!(&name.to_ascii_lowercase()[..], b"eval" | b"eval_ro")
+        {
+            self.load_script(text, service);
+        }
+        if words.len() > 2
             && adopt.read_renewals(words, service.limits.key_bytes, &service.scripts).is_none()
             && ![&b"del"[..], b"unlink"]
                 .iter()
@@ -251,7 +392,7 @@ impl UpstreamRelay {
         }
     }
 
-    fn database(&self) -> u32 {
+    pub(super) fn database(&self) -> u32 {
         self.selected.unwrap_or_else(|| self.upstreams.default_database())
     }
 
@@ -276,10 +417,9 @@ impl UpstreamRelay {
         touches(bytes, head.words, |key| adopt.matches(key))
     }
 
-    /// Refuses a request whose keys do not all appear within its first `request_bytes` bytes, so that the proxy cannot
-    /// tell whether it names an adopted lock.
-    fn refuse_unseen(&mut self, session: &SessionView<'_>, head: &Head, state: ConnectionState) -> RelayStep {
-        let error = CommandError::AdoptedKeysUnseen(session.service.limits.request_bytes);
+    /// Refuses a request without decoding it.
+    pub(super) fn refuse_unread(&mut self, session: &SessionView<'_>, head: &Head, error: CommandError) -> RelayStep {
+        let state = self.mode.state();
         session.service.report_refused(Some(session.connection.client()), &shown(head.word(0)), b"", &error);
         self.gate = RequestGate::Skipping;
         self.mode.poison();
@@ -297,31 +437,35 @@ impl UpstreamRelay {
         let service = session.service;
         let name = shown(words.first()?).to_ascii_lowercase();
         let adopt = service.adopt.as_ref()?;
-        self.survey_pending(words, adopt, service);
+        self.note_pending(words, adopt, service);
+        let database = self.database();
         // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
         let authorize = |codes: &[LockCode]| session.connection.authorize(|rights| rights.check_adopted(codes));
         let read = || {
             let mut codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts)?;
             for code in &mut codes {
+                adopt.check_guardable(code, database)?;
                 code.arrived = arrived;
                 code.dequeued = Some(service.clock.now());
             }
             authorize(&codes).map(|()| codes)
         };
         if let Some(transaction) = self.transaction.as_mut().filter(|_| name == "exec") {
-            transaction.codes.iter_mut().for_each(|code| code.arrived = arrived);
+            transaction.codes.iter_mut().chain(&mut transaction.guarded).for_each(|code| code.arrived = arrived);
         }
         let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
         let watched = watched.map(|code| code.resource.clone());
         let is_relayed = self.mode.state() == ConnectionState::Transaction;
         let taken = match (name.as_str(), words) {
             ("exec", _) if is_relayed => {
+                self.note_exec(arrived, service);
                 self.gate = RequestGate::AwaitingReply(InternalRequest::Exec);
                 encode_request(&[b"EXEC"], &mut self.internal_requests);
                 self.mode.sent_internal();
                 return None;
             }
-            _ if is_relayed => read().and_then(|parts| self.transaction.get_or_insert_default().queue(parts)),
+            ("publish", [_, channel, message]) if is_relayed => self.hold_back_publish(channel, message),
+            _ if is_relayed => read().and_then(|parts| self.hold_back(parts, service)),
             _ if watched.is_some() => self.take_while_watching(&name, words, adopt.key_in(words), read),
             // The upstream is unreachable, but libraries must be able to load the script that releases their lock.
             ("script", [_, _, text]) => {
@@ -358,13 +502,30 @@ impl UpstreamRelay {
         }
     }
 
+    /// Holds back a `PUBLISH` in a transaction that watches a pending lock.
+    fn hold_back_publish(&mut self, channel: &[u8], message: &[u8]) -> Result<RelayEvent, CommandError> {
+        let watched = Resource::new(self.watched_pending().ok_or(CommandError::Syntax)?, usize::MAX)?;
+        self.transaction.get_or_insert_default().queue(vec![LockCode::publish(watched, channel, message)])
+    }
+
+    fn hold_back(&mut self, parts: Vec<LockCode>, service: &Service) -> Result<RelayEvent, CommandError> {
+        let event = self.transaction.get_or_insert_default().queue(parts.clone())?;
+
+        // That is an error which leaves the transaction as it is.
+        if parts.iter().all(|code| code.name != "watch") {
+            self.discard_if_split(&parts, service);
+            self.begin_entry(|| Role::HeldBack(parts));
+        }
+        Ok(event)
+    }
+
     fn begin_watching(&mut self, mut code: LockCode) -> Result<RelayEvent, CommandError> {
         if self.client_state.is_watching() {
             return Err(transaction_error(&code, WATCHED_ALONE));
         }
         let codes = vec![LockCode::guarded(code.resource.clone(), Arc::clone(code.watch.get_or_insert_default()))];
         self.transaction =
-            Some(Box::new(LockTransaction { stage: TransactionStage::Watching, codes, queued: Vec::new() }));
+            Some(Box::new(LockTransaction { stage: TransactionStage::Watching, codes, ..LockTransaction::default() }));
         Ok(standalone_event(vec![code]))
     }
 
@@ -387,7 +548,7 @@ impl UpstreamRelay {
         let taken = match (transaction.stage, name, words.len()) {
             // Any → none.
             (Watching, "unwatch", 1) | (Queuing | Aborted, "discard", 1) => return Ok(RelayEvent::Reply(Reply::OK)),
-            (Queuing, "exec", 1) => return Ok(RelayEvent::Routed(transaction.into_route(Vec::new()))),
+            (Queuing, "exec", 1) => return Ok(transaction.into_event(Vec::new())),
             (Aborted, "exec", 1) => return Ok(error("EXECABORT Transaction discarded because of previous errors.")),
             // Watching → Queuing.
             (Watching, "multi", 1) => {
@@ -422,44 +583,42 @@ impl UpstreamRelay {
 
     /// Handles the upstream's `EXEC` reply for a transaction that mixes relayed commands with lock commands. If the
     /// upstream ran the relayed ones, the lock commands run next. Otherwise the reply goes to the client unchanged.
-    pub(super) fn executed(&mut self, answer: BytesMut) -> RelayEvent {
+    pub(super) fn executed(&mut self, answer: BytesMut, service: &Service) -> RelayEvent {
         self.mode.discarded();
         self.client_state.unwatched();
-        match self
-            .transaction
-            .take()
-            .filter(|transaction| !transaction.codes.is_empty())
-            .zip(elements_of(&answer, self.upstreams.reply_nesting()))
-        {
-            Some((transaction, relayed)) => RelayEvent::Routed(transaction.into_route(relayed)),
-            None => RelayEvent::ReplyEncoded(answer),
+        self.end_transaction();
+        let transaction = self.transaction.take().filter(|transaction| !transaction.queued.is_empty());
+        let Some((mut transaction, mut relayed)) =
+            transaction.zip(elements_of(&answer, self.upstreams.reply_nesting()))
+        else {
+            return RelayEvent::ReplyEncoded(answer);
+        };
+
+        // The upstream's WATCH does not see a lock on the primaries.
+        let has_moved = transaction.resolve_guarded(&mut relayed, service, self.mode.version());
+        if has_moved && self.watched_pending().is_some() {
+            return RelayEvent::Reply(Reply::NullArray);
         }
+        transaction.into_event(relayed)
     }
 
     /// Inspects a request that is about to be forwarded to the upstream, at offset `begin` of the client's input.
-    /// Records its position in a transaction that also has lock commands, caches any Lua script in it, and logs it if
-    /// it appears to take a lock on the upstream alone.
+    /// Caches any Lua script in it, and logs it if it appears to take a lock on the upstream alone.
     pub(super) fn inspect_relayed(
         &mut self,
-        client: &ClientStream,
+        client: &mut ClientStream,
         session: &SessionView<'_>,
         head: &Head,
         begin: usize,
     ) {
-        if let Some(transaction) = &mut self.transaction {
-            match (head.word(0), transaction.queued.last_mut()) {
-                (b"exec" | b"quit", _) => self.transaction = None,
-                (b"discard" | b"reset", _) if head.words == 1 => self.transaction = None,
-                // The upstream rejects a nested MULTI or WATCH without queuing it.
-                (b"multi" | b"watch", _) | (_, None) => {}
-                (_, Some((_, relayed_after))) => *relayed_after += 1,
-            }
+        if matches!((head.word(0), head.words), (b"exec" | b"quit", _) | (b"discard" | b"reset", 1)) {
+            self.transaction = None;
         }
         let service = session.service;
         let longest = if service.adopt.is_some() { service.limits.request_bytes } else { LOCK_SCRIPT_BYTES };
-        let request = client.input.get(begin..).unwrap_or_default();
-        if service.adopt.as_ref().is_some_and(|adopt| shows_client_kind(head, adopt)) {
-            note_client_kind(head, request, service);
+        let request = client.input.get_mut(begin..).unwrap_or_default();
+        if service.adopt.as_ref().is_some_and(|adopt| !adopt.pending_patterns().is_empty()) {
+            self.note_for_switch(head, request, service);
         }
 
         if let Some(lock) = service.scripts.inspect_relayed(request, head, longest, service.adopt.as_deref()) {
@@ -481,35 +640,6 @@ impl UpstreamRelay {
     }
 }
 
-/// Whether a request may show a client that a switch would harm.
-fn shows_client_kind(head: &Head, adopt: &Adopt) -> bool {
-    !adopt.pending_patterns().is_empty() && matches!(head.word(0), b"subscribe" | b"psubscribe" | b"cluster")
-}
-
-/// Notes a client that waits for keyspace events, or that is about to connect to a cluster's nodes.
-fn note_client_kind(head: &Head, input: &[u8], service: &Service) {
-    for word in words_in(input).iter().flatten().skip(1).filter(|word| word.len() <= service.limits.key_bytes) {
-        if head.word(0) != b"cluster" {
-            service.switches.note_all(|pattern, refusals| refusals.note_subscription(word, pattern));
-        } else if matches!(&word.to_ascii_lowercase()[..], b"slots" | b"shards" | b"nodes") {
-            service.switches.note_all(|_, refusals| refusals.note(Cause::Cluster));
-        }
-    }
-}
-
-/// Returns the words of the request at the start of `input`, if all have arrived.
-fn words_in(input: &[u8]) -> Option<Vec<Bytes>> {
-    let mut request = Words::of(input);
-    let mut words = Vec::new();
-    loop {
-        match request.next(usize::MAX) {
-            NextWord::Word(word) => words.push(word),
-            NextWord::End => return Some(words.into_iter().map(|word| word.into_owned().into()).collect()),
-            NextWord::Long | NextWord::Incomplete => return None,
-        }
-    }
-}
-
 /// Prepares the `SCRIPT` command at the start of `bytes` for forwarding. Returns `false` if it is incomplete: all of it
 /// is needed, so that a script in it can be cached.
 ///
@@ -517,26 +647,28 @@ fn words_in(input: &[u8]) -> Option<Vec<Bytes>> {
 /// so that the client loads the script again. Otherwise the upstream would report it as loaded, and the proxy, which
 /// needs its text, would return `NOSCRIPT` inside a transaction, where a library cannot recover.
 fn prepare_script_command(bytes: &mut [u8], head: &Head, scripts: &ScriptTexts) -> bool {
-    let mut words = Words::of(bytes);
-    let mut unknown = Vec::new();
-    loop {
-        match words.next(usize::MAX) {
-            NextWord::Incomplete => return false,
-            NextWord::End => break,
-            NextWord::Word(std::borrow::Cow::Borrowed(word))
-                if head.word(1) == b"exists"
-                    && ScriptDigest::parse(word).is_some_and(|digest| !scripts.knows(digest)) =>
-            {
-                let begin = word.as_ptr().addr() - bytes.as_ptr().addr();
-                unknown.push(begin..begin + word.len());
-            }
-            NextWord::Word(_) | NextWord::Long => {}
-        }
-    }
-    for digest in unknown {
-        bytes.get_mut(digest).unwrap_or_default().fill(b'0');
+    let Some(words) = words_in(bytes) else { return false };
+    if head.word(1) == b"exists" {
+        hide_digests(bytes, words.len(), |digest| !scripts.knows(digest));
     }
     true
+}
+
+/// Overwrites digests among a request's first `count` words with one that no server knows.
+fn hide_digests(bytes: &mut [u8], count: usize, is_hidden: impl Fn(ScriptDigest) -> bool) {
+    let mut words = Words::of(bytes);
+    let mut hidden = Vec::new();
+    for _ in 0..count {
+        if let NextWord::Word(std::borrow::Cow::Borrowed(word)) = words.next(usize::MAX)
+            && ScriptDigest::parse(word).is_some_and(&is_hidden)
+        {
+            let begin = word.as_ptr().addr() - bytes.as_ptr().addr();
+            hidden.push(begin..begin + word.len());
+        }
+    }
+    for digest in &hidden {
+        bytes.get_mut(digest.clone()).unwrap_or_default().fill(b'0');
+    }
 }
 
 /// Splits an encoded RESP array into its encoded elements. Returns `None` if `reply` is not an array, is malformed, or
@@ -551,6 +683,21 @@ pub(in crate::session) fn elements_of(reply: &[u8], nesting: usize) -> Option<Ve
         elements.push(rest.split_to(length));
     }
     Some(elements)
+}
+
+/// Decodes the reply to a guarded command that was not queued. After an error in a transaction, Dragonfly runs it immediately.
+pub(super) fn unqueued_reply(code: &LockCode, reply: Bytes, service: &Service) -> RelayEvent {
+    match pending::read(code, reply, service) {
+        Some(Ok(mut ran)) => RelayEvent::Reply(ran.replies.pop().unwrap_or(Reply::Null)),
+        Some(Err(failure)) => RelayEvent::Reply(failure),
+        None => error("EXECABORT Transaction discarded because of previous errors."),
+    }
+}
+
+fn encoded(reply: &Reply, version: Version) -> ExecElement {
+    let mut bytes = BytesMut::new();
+    reply.encode(version, &mut bytes);
+    ExecElement::Upstream(bytes.freeze())
 }
 
 fn route(command: Adopted) -> Route {

@@ -19,6 +19,7 @@ use super::Probe;
 use super::deferred::PendingWrite;
 use super::moving::WaitMark;
 use super::requests::RelayStep;
+use super::switch_watch::{Exchange, SwitchWatch};
 use super::{LastRequest, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::command::table::{self, LocalCommand};
 use crate::command::{CommandError, Durability, Effect, LeftState, LockCommand, Relayed, Topic};
@@ -42,6 +43,8 @@ pub(super) enum ReadFor {
     /// The request is a command or script on an adopted lock that may run now, or is part of a transaction with such a
     /// lock.
     Adopted,
+    /// The request is a pending lock's code in a transaction, and is queued on the upstream inside the guard.
+    Guarded(SwitchWatch),
     /// The request is a lock command that cannot run in this connection state: in a transaction or subscription, or
     /// while replies are switched off.
     Misplaced(ConnectionState),
@@ -76,6 +79,8 @@ pub(super) enum InternalRequest {
     /// The `AUTH` and `SELECT` that restore the configured credentials and database after a client's `RESET`. The
     /// number is how many of their replies are outstanding.
     Credentials(usize),
+    /// A step towards running a request on pending keys behind a `WATCH` of their switch.
+    SwitchWatch(Box<Exchange>),
 }
 
 /// Length in hex digits of the random nonce that the proxy sends with `ECHO` as an ordering barrier.
@@ -202,6 +207,9 @@ impl UpstreamRelay {
         match purpose {
             ReadFor::Running => self.take_command(session, request),
             ReadFor::Adopted => self.take_lock_code(session, &request.arguments, client.arrival()),
+            ReadFor::Guarded(watch) => {
+                self.queue_guarded(session, &request.arguments, watch).err().map(RelayEvent::refuse)
+            }
             ReadFor::Misplaced(state) => self.refuse_misplaced(session, state, request),
             ReadFor::DiscardingTransaction => {
                 self.gate = RequestGate::AwaitingReply(InternalRequest::Discard);
@@ -345,10 +353,15 @@ impl UpstreamRelay {
             }
             InternalRequest::Barrier { pending, .. } => Some(self.refuse_with(session, answer, &pending)),
             InternalRequest::Merge(merge) => Some(RelayEvent::ReplyEncoded(merge.merge(&answer, self.mode.version()))),
-            InternalRequest::Exec => Some(self.executed(answer)),
+            InternalRequest::SwitchWatch(exchange) => self.exchanged(*exchange, answer, session.service),
+            InternalRequest::Exec if self.run_again(&answer, session.service) => None,
+            InternalRequest::Exec => Some(self.executed(answer, session.service)),
             InternalRequest::Discard => {
                 self.mode.discarded();
                 self.client_state.unwatched();
+                if self.end_transaction() {
+                    return Some(RelayEvent::Reply(Reply::NullArray));
+                }
                 let text = "EXECABORT Transaction discarded because of previous errors.";
                 Some(RelayEvent::Reply(Reply::Error(text.into())))
             }

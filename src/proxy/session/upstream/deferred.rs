@@ -125,7 +125,7 @@ impl UpstreamRelay {
             return;
         }
         // No request may overtake one that is yet to be refused and sent again.
-        let has_slots = service.switches.has_slots.load(Ordering::Relaxed);
+        let has_slots = service.switches.upstream.has_slots.load(Ordering::Relaxed);
         let form = if has_slots && !self.may_resend() { SwitchKeys::Undeclared } else { SwitchKeys::Declared };
         let mut send = |code: &LockCode| {
             let mut reply = UpstreamReply::default();
@@ -143,6 +143,14 @@ impl UpstreamRelay {
         self.connect_and_send_deferred(connection);
     }
 
+    /// Loads a script that the upstream sees only inside the guard, so that a relayed `EVALSHA` finds it.
+    pub(super) fn load_script(&mut self, text: &Bytes, service: &Service) {
+        if service.switches.begin_loading(text) {
+            let words = vec!["SCRIPT".into(), "LOAD".into(), Bytes::copy_from_slice(text)];
+            self.deferred.push(PendingWrite::new(words, None, &Arc::new(service.clone())));
+        }
+    }
+
     fn may_resend(&self) -> bool {
         let is_declared =
             |request: &BackgroundRequest| matches!(request, BackgroundRequest::Write(it) if it.code.is_some());
@@ -155,7 +163,7 @@ impl UpstreamRelay {
             return write.answered(answer);
         };
 
-        write.service.switches.has_slots.store(true, Ordering::Relaxed);
+        write.service.switches.upstream.has_slots.store(true, Ordering::Relaxed);
         write.words = write.service.switches.request_for(&code, SwitchKeys::Undeclared);
         self.deferred.push(write);
         self.send_deferred();

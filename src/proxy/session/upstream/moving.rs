@@ -235,7 +235,10 @@ impl UpstreamRelay {
     /// Tracks the client's credentials and database, to replay them on another upstream connection. Called for a
     /// `request` that permanently changes the connection's state, such as `AUTH` or `SELECT`.
     pub(super) fn track_identity(&mut self, session: &SessionView<'_>, head: &Head, command: Relayed, request: &[u8]) {
+        // The refusal of a pipelined request may go unnoticed, and a request in a transaction may never run.
+        let is_alone = !self.mode.expects_before_last() && self.mode.state() == ConnectionState::Normal;
         if command.topic == Topic::Select {
+            self.selected_before = (is_alone && self.mode.expects_reply()).then(|| self.database());
             self.selected = database_in(head.word(1));
         }
         let identity = self.client_state.identity();
@@ -248,8 +251,6 @@ impl UpstreamRelay {
                 .map(|credentials| ClientIdentity { credentials, ..identity.clone() }),
             _ => None,
         };
-        // The refusal of a pipelined request may go unnoticed, and a request in a transaction may never run.
-        let is_alone = !self.mode.expects_before_last() && self.mode.state() == ConnectionState::Normal;
         self.client_state.identified(new_identity, is_alone);
     }
 }

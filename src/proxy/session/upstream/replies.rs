@@ -5,6 +5,7 @@ use std::io;
 
 use bytes::{Buf, BytesMut};
 
+use super::adopting::unqueued_reply;
 use super::barrier::BackgroundRequest;
 use super::{InternalRequest, RelayEvent, RequestGate, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::limits::{MERGED_REPLY_BYTES, OUTPUT_CHUNK_BYTES};
@@ -171,7 +172,14 @@ impl UpstreamRelay {
         self.client_state.answered(kind);
         if kind != b'>' {
             self.upstream_auth.answered(kind);
+            self.selected = self.selected_before.take().filter(|_| kind == b'-').or(self.selected);
         }
+        let is_for_client = kind != b'>' && !self.is_exchanging();
+        if is_for_client && let Some(pending) = &mut self.pending {
+            pending.note_reply(kind, self.mode.state());
+        }
+        let transaction = self.transaction.as_mut().filter(|_| is_for_client);
+        let unqueued = transaction.and_then(|transaction| transaction.note_reply(self.replies.last_reply()));
         if kind == b'-'
             && is_readonly(self.replies.last_reply())
             && let UpstreamConnection::Open(line) = &self.connection
@@ -193,6 +201,9 @@ impl UpstreamRelay {
             || !self.background_requests.is_empty();
         if kind != b'>' && !has_barrier && self.mode.expects_plain_reply() {
             self.mode.answered_unparsed();
+            if let Some(code) = unqueued.filter(|_| !self.replies.is_streaming()) {
+                return Some(unqueued_reply(&code, self.replies.take_last().freeze(), session.service));
+            }
             self.replies.deliver_last();
             return None;
         }

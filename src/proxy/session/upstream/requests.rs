@@ -200,6 +200,9 @@ impl UpstreamRelay {
         if session.in_flight > 0 || self.mode.is_full() {
             return RelayStep::Wait;
         }
+        if let Some(patterns) = self.patterns_to_wrap() {
+            return self.pass_wrapped(client, session, head, patterns);
+        }
         let command = self.lines.command(&self.upstreams, head);
         if let Some(step) = self.prepare(client, session, head, command) {
             return step;
@@ -232,10 +235,25 @@ impl UpstreamRelay {
         step
     }
 
+    /// Like [`Self::prepare_line`], but also forgets a request on pending keys that is answered without the upstream.
+    pub(super) fn prepare(
+        &mut self,
+        client: &ClientStream,
+        session: &SessionView<'_>,
+        head: &Head,
+        command: Relayed,
+    ) -> Option<RelayStep> {
+        let step = self.prepare_line(client, session, head, command)?;
+        if !matches!(step, RelayStep::Wait | RelayStep::ReadMore) {
+            self.forget_cleared();
+        }
+        Some(step)
+    }
+
     /// Opens or selects the upstream connection that a request needs, and sends any of the proxy's queries that must
     /// precede it. Returns `None` if the request can be forwarded now, and otherwise what to do instead, such as
     /// waiting.
-    fn prepare(
+    fn prepare_line(
         &mut self,
         client: &ClientStream,
         session: &SessionView<'_>,
@@ -289,6 +307,7 @@ impl UpstreamRelay {
                 self.upstream_auth.state = AuthState::Unknown;
                 self.upstream_auth.is_resetting = true;
                 self.selected = None;
+                self.selected_before = None;
             }
             // Install the filter before MONITOR is sent: any command that the proxy sends from now on may run after it.
             Effect::Monitor if self.monitor_filter.is_none() => self.monitor_filter = self.lines.monitor_filter(),
@@ -316,15 +335,18 @@ impl UpstreamRelay {
     }
 
     /// Marks the bytes of the current request that have arrived so far as ready to send to the upstream.
-    fn pass_on(&mut self, client: &mut ClientStream, session: &SessionView<'_>) -> RelayStep {
+    pub(super) fn pass_on(&mut self, client: &mut ClientStream, session: &SessionView<'_>) -> RelayStep {
         let unseen = client.input.get(self.send_len..).unwrap_or_default();
         match self.delimiter.advance(unseen) {
             Advance::Incomplete => {
+                self.record(unseen);
                 self.send_len = client.input.len();
                 RelayStep::ReadMore
             }
             Advance::Ended(length) => {
+                self.record(unseen.get(..length).unwrap_or_default());
                 self.send_len += length;
+                self.end_wrapped();
                 let is_resetting = std::mem::take(&mut self.upstream_auth.is_resetting);
                 // Wait for the reply to RESET only if the proxy must then require its password or repeat its setup
                 // commands.

@@ -66,6 +66,13 @@ async fn move_to_a_quorum(
     let pending = [start("adopt_pending").await, start("adopt_pending").await];
     instances.reconnect(addresses, &pending, 1).await?;
 
+    // The switch needs the texts of Redisson's scripts, and the instances are idle while it would ask for them.
+    if Kind::any() != Kind::Dragonfly {
+        pending[0].command(&["SCRIPT", "FLUSH"]).await;
+        instances.add(&[0, 1]).await?;
+        instances.settle(instances.patience).await?;
+    }
+
     let switch = async || {
         let arguments = ["adopt", "switch", "lock:*", "--yes", "--via", &pending[0].address()];
         Command::new(stage::binary()).args(arguments).output().await.expect("the proxy's binary runs")

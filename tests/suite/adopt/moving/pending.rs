@@ -108,6 +108,27 @@ async fn cluster_clients_prevent_the_switch() {
 }
 
 #[tokio::test]
+async fn a_script_that_selects_its_own_database_moves() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    run(&proxy, "EVAL OWN 1 lock:a 0; DEL lock:a; SELECT 2; EVAL OWN 1 lock:b 2").await;
+    assert!(adopt(&proxy, "switch *lock:* --yes", 1).await.contains("The switch is set."));
+
+    run(&proxy, "EVAL OWN 1 lock:a 0").await;
+    assert!(take(&proxy, "lock:a", "you").await.is_null() && !fleet[3].exists("lock:a").await);
+    let elsewhere = "redis.pcall('select', 2) return redis.call('setnx', KEYS[1], 'you')";
+    assert!(proxy.command(&["EVAL", elsewhere, "1", "lock:b"]).await.is_error());
+}
+
+#[tokio::test]
+async fn a_script_that_ran_on_a_pending_lock_is_known_by_its_digest() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let digest = super::digest(&fleet[0], RELEASE).await;
+    run(&proxy, &format!("EVAL RELEASE 1 lock:a me; EVALSHA {digest} 1 data me")).await;
+}
+
+#[tokio::test]
 async fn a_script_reaches_undeclared_keys_if_the_upstream_allows_that() {
     let flags = (Kind::any() == Kind::Dragonfly).then(|| "--default_lua_flags=allow-undeclared-keys".to_owned());
     let options = ServerOptions { arguments: Vec::from_iter(flags), ..ServerOptions::default() };

@@ -1,5 +1,7 @@
 //! `adopt switch` checks every proxy first, and its switch outlasts the upstream's data.
 
+use std::time::Instant;
+
 use futures_util::future::join_all;
 use support::{Feature, Fleet, Kind, Proxy, Value, eventually};
 use tokio::process::Command;
@@ -12,7 +14,7 @@ const SWITCH: &str = "switch *lock:* --yes";
 #[tokio::test]
 async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is_accepted() {
     // The pattern, the cause, and the commands through the second proxy.
-    const CASES: [(&str, &str, &str); 11] = [
+    const CASES: [(&str, &str, &str); 14] = [
         ("a:*", "expiry", "SET a:1 me NX; DEL a:1"),
         ("b:*", "code", "EVAL BOTH 2 b:1 c:1; DEL b:1 c:1"),
         ("c:*", "code", ""),
@@ -24,13 +26,16 @@ async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is
         ("i:*", "expiry", "SETNX i:1 me; DEL i:1"),
         ("j:*", "events", "SUBSCRIBE __keyspace@0__:j:1"),
         ("*:k", "events", "SET app:k me NX PX 1; PSUBSCRIBE __key*__:app:*"),
+        ("l:*", "code", "MULTI; DEL result l:1; EXEC"),
+        ("m:*", "code", "WATCH m:1; MULTI; SET result 1; EXEC"),
+        ("n:*", "code", "EVAL OWN 1 n:1 1"),
     ];
     let fleet = Fleet::start(Kind::any(), 4).await;
     let options = relaying(&fleet).set("adopt_pending", CASES.map(|(pattern, ..)| pattern).join(","));
     let (first, second) = (start(options.clone()).await, start(options).await);
     run(&first, "SET g:1 me NX PX 1").await;
     join_all(CASES.map(|(.., commands)| run(&second, commands))).await;
-    assert_eq!(second.counter("adopted_refused").await, 4);
+    assert_eq!(second.counter("adopted_refused").await, 7);
     second.wait_for_log("refused after the switch: give the lock an expiry").await;
 
     for (pattern, cause, _) in CASES {
@@ -54,13 +59,15 @@ async fn ordinary_locks_and_one_dead_primary_prevent_no_switch() {
         "EVAL ENTER 1 lock:h me 50000; HINCRBY lock:h me 1; EVAL LEAVE 1 lock:h me; EVAL LEAVE 1 lock:h me",
         "SELECT 1; GET lock:a; SET lock:b me NX EX 5; DEL lock:b; SET page text NX EX 9000",
         "MULTI; SETNX lock:c me; INCR visits; EXPIRE lock:c 5; EXEC; DEL lock:c lock:d",
-        "SETNX lock:c me; EXPIRE lock:c 5; DEL lock:c",
+        "WATCH lock:a; WATCH lock:a; MULTI; DEL lock:a; PUBLISH free a; EXEC; WATCH page; MULTI; DEL page; EXEC",
+        "MULTI; HINCRBY lock:h me 1; EXPIRE lock:h 5; EXEC; DEL lock:h",
         "PSUBSCRIBE __keyspace@0__:session:* __keyevent@0__:lpush lock:*",
     ] {
         run(&first, commands).await;
         run(&second, commands).await;
     }
     first.command(&["CLUSTER", "SLOTS"]).await;
+    assert!(first.command(&["EVALSHA", &"1".repeat(40), "1", "lock:a"]).await.is_error_with("NOSCRIPT"));
     fleet[0].kill();
     assert!(adopt(&first, SWITCH, 0).await.contains("cannot check"));
 }
@@ -92,7 +99,13 @@ async fn there_is_no_success_while_a_proxy_does_not_answer() {
     let (first, second) = (start(pending(&fleet)).await, start(pending(&fleet)).await);
     run(&first, "RLOCKS ADOPTION *lock:*").await;
     second.pause();
+    let began = Instant::now();
     assert!(adopt(&first, SWITCH, 1).await.contains("--accept unchecked"));
+    let waited = began.elapsed();
+
+    let began = Instant::now();
+    run(&first, "RLOCKS ADOPTION *lock:*").await;
+    assert!(began.elapsed() < waited * 3 / 4, "the silent proxy was awaited again");
 
     run(&first, "RLOCKS ADOPTION *lock:* SWITCH").await;
     assert!(adopt(&first, SWITCH, 1).await.contains("Repeat this command before you go on"));
@@ -169,29 +182,6 @@ async fn a_held_lock_without_an_expiry_prevents_the_switch() {
     let proxy = start(pending(&fleet)).await;
     run(&proxy, "SELECT 3; SETNX lock:leader me").await;
     assert!(adopt(&proxy, SWITCH, 1).await.contains("lock:leader has no expiry"));
-}
-
-#[tokio::test]
-async fn held_locks_with_an_expiry_prevent_no_switch() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(pending(&fleet)).await;
-    run(&proxy, "EVAL ENTER 1 lock:h me 50000; SELECT 3; SET lock:a me NX EX 50").await;
-    let output = adopt(&proxy, SWITCH, 1).await;
-    assert!(output.contains("The switch is set.") && !output.contains("could not be checked"), "{output}");
-    assert_eq!(proxy.counter("adopted_refused").await, 0);
-}
-
-#[tokio::test]
-async fn a_switch_needs_no_right_to_lock() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    let users = "users:\n  - {name: default, nopass: true, inspect: ['*']}\n";
-    std::fs::write(&file, users).expect("it is writable");
-    let proxy = start(pending(&fleet).argument("--config").argument(file.path().to_string_lossy())).await;
-    fleet[3].command(&["SET", "lock:a", "me", "EX", "50"]).await;
-
-    let output = adopt(&proxy, SWITCH, 1).await;
-    assert!(output.contains("The switch is set.") && output.contains("could not be checked"), "{output}");
 }
 
 #[tokio::test]
