@@ -321,17 +321,18 @@ impl World {
         blocked != NONE && (listed & !blocked & !null.absent).count() < needed
     }
 
-    /// Whether an attempt on one key that was not granted had records on a majority.
+    /// Whether an attempt that was not granted had records on a majority, for each of its keys.
     fn met_failing_winner(&self, null: &Request, key: Key) -> bool {
         let Some(lock) = self.ledger.locks.get(&key) else { return false };
         let records = lock.all_records().filter(|it| null.overlaps(it.from, it.until + null.round_trip));
-        let is_on_majority = |one: &Record| {
+        let is_on_majority = |one: &Record, lock: &Lock| {
             let same = lock.all_records().filter(|it| Token::grant_in(&it.value) == Token::grant_in(&one.value));
             same.count() > null.quorum.0.count() / 2
         };
-        records
-            .filter(|it| self.ledger.grant_of(&it.value).is_none() && Token::keys_of(&it.value) == 1)
-            .any(is_on_majority)
+        let has_all_keys = |one: &Record| {
+            self.ledger.locks.values().filter(|lock| is_on_majority(one, lock)).count() >= Token::keys_of(&one.value)
+        };
+        records.filter(|it| self.ledger.grant_of(&it.value).is_none() && is_on_majority(it, lock)).any(has_all_keys)
     }
 
     /// Whether a reader may have met the sign of a writer that had waited for a second when its proxy failed.
