@@ -13,7 +13,7 @@ use crate::command::CommandError;
 use crate::command::adopt::limits::{HANDED_OVER_SCRIPTS, SCRIPT_BYTES};
 use crate::command::adopt::{
     Adopt, Cause, DryRun, LockCode, Passage, Refusals, ScriptDigest, ScriptTexts, SwitchChange, SwitchKeys,
-    scripts_key, shown, switch_key,
+    scripts_key, shown,
 };
 use crate::coordinator::Coordinator;
 use crate::limits::{PEER_INTERVAL, RECONNECT_MAX, SWITCH_CHECK_TIME, UNSEEN_SCRIPTS, UPSTREAM_HANG_TIME};
