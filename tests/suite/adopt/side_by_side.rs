@@ -112,33 +112,32 @@ async fn extensions_by_one_value_at_the_same_time_all_succeed() {
 /// Otherwise, once another primary is unreachable, that record would block the next holder until it expires.
 #[tokio::test]
 async fn records_of_a_failed_extension_are_deleted() {
+    const VALUE: &str = "the-holders-value";
+
     let (pair, primaries) = (Pair::start(Kind::any(), 3).await, shared(Kind::any(), 3).await);
     let [first, second] = &pair.proxies;
     let (to_first, to_second) = pair.relays.split_at(3);
     let is_overtaken = async || {
         let key = lock();
         settled(second).await;
-        assert_eq!(take(first, &key, "me").await, Value::ok());
+        assert_eq!(take(first, &key, VALUE).await, Value::ok());
         eventually(async || primaries.holding(&key).await == 3, "all to hold it").await;
         let record = primaries[2].get(&key).await;
 
-        // The extension reads two of the primaries, and their replies are delayed.
+        // The extension reads two of the primaries, and their replies are delayed. Only its write has the value.
         to_second[0].set(Direction::ToServer, Fault::Hold);
-        let reads = || [1, 2].map(|index: usize| to_second[index].bytes_read(Direction::ToClient));
-        let before = reads();
+        to_second[1].hold_from(VALUE);
         for relay in to_second {
             relay.set(Direction::ToClient, Fault::latency(Duration::from_millis(200)));
         }
         let mut client = second.connect().await;
-        client.send(&["EVAL", EXTEND, "1", &key, "me", "50000"]).await;
-        let have_read = async || reads().iter().zip(&before).all(|(now, before)| now > before);
-        eventually(have_read, "the extension to have read the record").await;
-        to_second[1].set(Direction::ToServer, Fault::Hold);
+        client.send(&["EVAL", EXTEND, "1", &key, VALUE, "50000"]).await;
+        to_second[1].holding().await;
         eventually(async || primaries[2].get(&key).await != record, "the third one to be signed anew").await;
 
         // The release does not see the extended record.
         to_first[2].set(Direction::ToServer, Fault::Hold);
-        assert_eq!(first.command(&["EVAL", RELEASE, "1", &key, "me"]).await, Value::Integer(1));
+        assert_eq!(first.command(&["EVAL", RELEASE, "1", &key, VALUE]).await, Value::Integer(1));
         pair.relays.iter().for_each(Relay::heal);
         let extended = client.read_reply().await;
         no_primary_holds(primaries, &key).await;
