@@ -80,7 +80,9 @@ fn draw(random: &mut Random, digests: &[String], is_watching: &mut bool) -> Vec<
 fn shorten_queued_data(commands: &mut [Vec<String>]) {
     let queued = commands.iter_mut().skip_while(|words| words[0] != "MULTI");
     for words in queued.filter(|words| !words.iter().any(|word| KEYS[..3].contains(&word.as_str()))) {
-        words.iter_mut().for_each(|word| word.truncate(1_000));
+        for word in words {
+            word.truncate(1_000);
+        }
     }
 }
 
