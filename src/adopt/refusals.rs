@@ -114,7 +114,13 @@ impl Refusals {
     /// Notes a subscription to a `channel` or a pattern of channels, if that gets events of the locks of `pattern`.
     pub fn note_subscription(&mut self, channel: &[u8], pattern: &[u8]) {
         const EVENTS: [&str; 8] = ["del", "expired", "expire", "set", "new", "hset", "hincrby", "hdel"];
-        let Some(rest) = channel.strip_prefix(b"__key") else { return };
+        // A pattern that does not name the events may be meant for the application's own channels.
+        let after_wildcard = || {
+            let rest = channel.strip_prefix(b"*")?;
+            let rest = rest.strip_prefix(b"__").unwrap_or(rest).strip_prefix(b"key")?;
+            (rest.starts_with(b"space") || rest.starts_with(b"event")).then_some(rest)
+        };
+        let Some(rest) = channel.strip_prefix(b"__key").or_else(after_wildcard) else { return };
         let subject = rest.splitn(2, |byte| *byte == b':').nth(1).unwrap_or(b"*");
 
         let is_of_event = !rest.starts_with(b"space") && EVENTS.iter().any(|it| glob::matches(subject, it.as_bytes()));

@@ -12,7 +12,9 @@ pub(super) const UNCHECKABLE: &str = "This command cannot check for:
   - code that needs a lock to change atomically with other keys, its exact PTTL, or the reply of its PUBLISH;
   - clients that cannot handle TRYAGAIN or a late reply without a quorum, or a race that no client wins;
   - code that needs a lock to be free the moment that it expires or is released;
-  - an RLOCK, or another application's adopted lock, with the same name.
+  - an RLOCK, or another application's adopted lock, with the same name;
+  - another application that has the pattern pending on the same upstream server, with another key_prefix;
+  - subscribers whose pattern gets keyspace events without naming them, such as *.
 ";
 
 pub(super) fn lacks_pattern(proxy: Fields<'_>) -> Option<String> {
@@ -61,7 +63,7 @@ pub(super) fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Op
         }
         "upstream" => {
             "appears to have another upstream, whose locks would move too: if it is another application's, stop its proxies \
-             until this one has run `adopt clear`, or give it its own `key_prefix`. Repeat this if the upstream has just failed over"
+             until this one has run `adopt clear`, or, if it is on another server, give it its own `key_prefix`. Repeat this if the upstream has just failed over"
         }
         "unchecked" => "has not answered the check: upgrade it if it is of 0.7, wait 40 s if it has stopped",
         _ => {

@@ -95,9 +95,12 @@ async fn set_on_upstream(
         return Ok(false);
     }
 
-    if lacks_scripts {
-        obstacles = ask_for_scripts(proxies, databases, pattern, accepted).await?;
-    }
+    // A proxy may have started, or seen other code, during the scan and the prompt.
+    let obstacles = if lacks_scripts {
+        ask_for_scripts(proxies, databases, pattern, accepted).await?
+    } else {
+        obstacles_at(&entries(&self::report(proxies, Some(pattern)).await?, "proxies")?, accepted)
+    };
     set_unless(proxies, databases, &key, &obstacles).await
 }
 

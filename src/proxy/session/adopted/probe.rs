@@ -29,19 +29,28 @@ pub(super) struct UpstreamIdentity {
     name: String,
     /// A master shares it with its replicas, and with no other server. Reading it may need a password.
     replication_id: Option<String>,
+    /// That of a client which selects none.
+    database: u32,
 }
 
 impl UpstreamIdentity {
     pub(super) fn encode(&self) -> String {
-        format!("{} {}", self.name, self.replication_id.as_deref().unwrap_or_default())
+        format!("{} {} {}", self.name, self.database, self.replication_id.as_deref().unwrap_or_default())
     }
 
     pub(super) fn parse(content: &[u8]) -> Option<Self> {
-        let (name, id) = str::from_utf8(content).ok()?.split_once(' ')?;
-        Some(Self { name: name.to_owned(), replication_id: (!id.is_empty()).then(|| id.to_owned()) })
+        let mut fields = str::from_utf8(content).ok()?.splitn(3, ' ');
+        Some(Self {
+            name: fields.next()?.to_owned(),
+            database: fields.next()?.parse().ok()?,
+            replication_id: fields.next().filter(|id| !id.is_empty()).map(str::to_owned),
+        })
     }
 
     pub(super) fn is_same(&self, other: &Self) -> Option<bool> {
+        if self.database != other.database {
+            return Some(false);
+        }
         Some(self.replication_id.as_ref()? == other.replication_id.as_ref()?)
     }
 
@@ -107,6 +116,7 @@ impl UpstreamProbe {
         UpstreamIdentity {
             name: self.name.clone(),
             replication_id: info.and_then(|it| field_of(&it, "master_replid:")),
+            database: self.upstreams.as_ref().map_or(0, |upstreams| upstreams.default_database()),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::command::adopt::{
 use crate::coordinator::Coordinator;
 use crate::limits::{PEER_INTERVAL, RECONNECT_MAX, SWITCH_CHECK_TIME, UNSEEN_SCRIPTS, UPSTREAM_HANG_TIME};
 use crate::primary::MaxTtl;
-use crate::protocol::Reply;
+use crate::protocol::{Reply, parse_integer};
 use crate::relay::ConnectOptions;
 
 pub(crate) struct Switches {
@@ -39,11 +39,27 @@ struct Pending {
     refusals: Mutex<Refusals>,
 }
 
-/// One call of a script whose text the proxy has not seen.
+/// The first call of a script whose text the proxy has not seen, with the largest numbers of its later calls.
 struct UnseenCall {
     words: Vec<Bytes>,
     database: u32,
     asking: Asking,
+}
+
+impl UnseenCall {
+    /// Any number may be a ttl.
+    fn raise_numbers(&mut self, later: &[Bytes]) {
+        let has_same_form = self.words.len() == later.len() && self.words.get(2) == later.get(2);
+        if !has_same_form {
+            return;
+        }
+
+        for (kept, word) in self.words.iter_mut().zip(later).skip(3) {
+            if parse_integer(kept).is_some_and(|number| parse_integer(word) > Some(number)) {
+                *kept = Bytes::copy_from_slice(word);
+            }
+        }
+    }
 }
 
 /// Whether a client has been asked for a script's text, with `NOSCRIPT`.
@@ -225,7 +241,8 @@ impl Switches {
         let mut is_first = false;
         for pending in words.iter().skip(3).flat_map(|word| self.of(word)) {
             let mut unseen = pending.unseen();
-            if unseen.contains_key(&digest) {
+            if let Some(call) = unseen.get_mut(&digest) {
+                call.raise_numbers(words);
                 continue;
             }
             if unseen.len() >= UNSEEN_SCRIPTS {
@@ -255,17 +272,20 @@ impl Switches {
     pub(super) fn judge_seen(&self, pattern: &[u8], texts: &ScriptTexts) {
         let Some(pending) = self.patterns.get(pattern) else { return };
         let seen: Vec<_> = pending.unseen().extract_if(|digest, _| texts.knows(*digest)).collect();
-        for (_, UnseenCall { words, database, .. }) in seen {
-            let judged = match self.adopt.passage(&words, usize::MAX, texts, database) {
-                Passage::Refused(error) => Err(error),
-                passage => passage.codes().iter().try_for_each(|code| self.foresee(code)),
-            };
-            if let Err(error) = judged
+        for (_, call) in seen {
+            if let Err(error) = self.foresee_kept(&call, texts)
                 && let Some(remedy) = error.remedy()
             {
                 tracing::warn!(error = error.to_string(), "lock code is refused after the switch: {remedy}");
                 pending.refusals().note_error(&error);
             }
+        }
+    }
+
+    fn foresee_kept(&self, call: &UnseenCall, texts: &ScriptTexts) -> Result<(), CommandError> {
+        match self.adopt.passage(&call.words, usize::MAX, texts, call.database) {
+            Passage::Refused(error) => Err(error),
+            passage => passage.codes().iter().try_for_each(|code| self.foresee(code)),
         }
     }
 
@@ -290,11 +310,12 @@ impl Switches {
     }
 
     /// Returns what adoption would make of `code`, which has run on the upstream in this `state`.
-    pub(super) fn dry_run(&self, code: &LockCode, state: &[u8]) -> Result<DryRun, CommandError> {
-        // A real state is better evidence than the trials of a kept call.
-        if let Some(digest) = code.digest() {
-            for pending in self.of(code.resource.as_bytes()) {
-                pending.unseen().remove(&digest);
+    pub(super) fn dry_run(&self, code: &LockCode, state: &[u8], texts: &ScriptTexts) -> Result<DryRun, CommandError> {
+        for pending in self.of(code.resource.as_bytes()) {
+            let kept = code.digest().and_then(|digest| pending.unseen().remove(&digest));
+            // That notes its ttl. For errors, a real state is better evidence than the trials.
+            if let Some(call) = kept {
+                let _ = self.foresee_kept(&call, texts);
             }
         }
 

@@ -26,6 +26,7 @@ use crate::command::{CommandError, Effect, LockCommand};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES, LOCK_SCRIPT_BYTES};
 use crate::lock::{Moment, Resource};
 use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Version, Words, encode_request};
+use crate::relay::Credentials;
 use crate::router::Route;
 use crate::session::Service;
 use crate::session::adopted::pending::{self, Ran};
@@ -290,7 +291,8 @@ impl UpstreamRelay {
         {
             return Some(step);
         }
-        let is_awaited = shows_client_kind(head) && !adopt.pending_patterns().is_empty();
+        let is_awaited = (shows_client_kind(head) || (head.word(0), head.words) == (b"client", 3))
+            && !adopt.pending_patterns().is_empty();
         if is_awaited && unseen.len() <= limits.request_bytes && words_in(unseen).is_none() {
             return Some(RelayStep::ReadMore);
         }
@@ -357,11 +359,22 @@ impl UpstreamRelay {
                 continue;
             }
 
-            let name = code.resource.as_bytes();
-            service.switches.note(name, |refusals| refusals.note_name(name, self.database()));
-            if service.name_checks.note(&code.resource, self.database(), credentials, now) {
-                service.switches.note(name, |refusals| refusals.note(Cause::Databases));
-            }
+            self.check_name(&code.resource, credentials, service, now);
+        }
+    }
+
+    /// With `credentials`, the name is also looked up on the upstream.
+    pub(super) fn check_name(
+        &self,
+        lock: &Resource,
+        credentials: Option<&Credentials>,
+        service: &Service,
+        now: Moment,
+    ) {
+        let name = lock.as_bytes();
+        service.switches.note(name, |refusals| refusals.note_name(name, self.database()));
+        if service.name_checks.note(lock, self.database(), credentials, now) {
+            service.switches.note(name, |refusals| refusals.note(Cause::Databases));
         }
     }
 
@@ -438,6 +451,7 @@ impl UpstreamRelay {
         let name = shown(words.first()?).to_ascii_lowercase();
         let adopt = service.adopt.as_ref()?;
         self.note_pending(words, adopt, service);
+        self.use_up_caching();
         let database = self.database();
         // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
         let authorize = |codes: &[LockCode]| session.connection.authorize(|rights| rights.check_adopted(codes));

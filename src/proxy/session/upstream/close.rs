@@ -58,6 +58,7 @@ impl UpstreamRelay {
                 self.down = (!self.upstream_auth.has_answered).then(|| self.upstreams.closed_error());
                 RequestGate::Holding(pending)
             }
+            RequestGate::AwaitingReply(InternalRequest::SwitchWatch(_)) => RequestGate::Open,
             gate => gate,
         };
         self.mode = Mode::new(self.mode.version());
@@ -87,15 +88,21 @@ impl UpstreamRelay {
     /// Returns an error for each command that a hung upstream has left unanswered, if the client can stay connected. After a
     /// disconnect, Lettuce would send those commands again.
     fn abandoned_replies(&self, client: &ClientStream) -> Option<BytesMut> {
+        let is_wrapped_sent = self.is_wrapped_sent();
+        let can_move = match is_wrapped_sent {
+            // The transaction is the proxy's own.
+            Some(_) => self.client_state.can_move(&Mode::default()) && !self.mode.is_subscribed(),
+            None => matches!(self.gate, RequestGate::Open) && self.client_state.can_move(&self.mode),
+        };
         let can_stay = self.must_abandon()
             && client.runs_requests()
             && self.close_deadline.is_none()
-            && matches!(self.gate, RequestGate::Open)
-            && self.client_state.can_move(&self.mode)
+            && can_move
             && self.send_len == 0
             && self.delimiter.is_between_requests()
             && !self.replies.is_streaming();
         let count = self.mode.stateless_replies().filter(|count| can_stay && *count <= ABANDONED_COMMANDS)?;
+        let count = count + u64::from(is_wrapped_sent == Some(true));
         let error = Reply::Error(format!("{}; the command may still run", self.upstreams.hang_error()).into());
         let mut errors = BytesMut::new();
         (0..count).for_each(|_| error.encode(self.mode.version(), &mut errors));

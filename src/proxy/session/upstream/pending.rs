@@ -50,6 +50,8 @@ pub(super) struct PendingKeys {
     watched: Option<Bytes>,
     /// The watch that was begun for the client's next request.
     pub(super) next_watch: SwitchWatch,
+    /// The argument of the client's `CLIENT CACHING`, while that applies to its next command or its open transaction.
+    pub(super) caching: Option<&'static [u8]>,
     /// The request that is being relayed inside a transaction of the proxy's own.
     pub(super) wrapped: Option<Wrapped>,
     /// `None` outside the client's transactions.
@@ -250,8 +252,21 @@ impl UpstreamRelay {
             return Err(Way::Step(RelayStep::Wait));
         }
 
-        let passage = self.check_context(&passage, session).map_or_else(Passage::Refused, |()| passage);
-        Ok(Request::new(keys, has_unseen_keys, passage))
+        let checked = match passage {
+            Passage::Unseen(_) => self.check_unseen(adopt, &words, session),
+            _ => self.check_context(&passage, session),
+        };
+        Ok(Request::new(keys, has_unseen_keys, checked.map_or_else(Passage::Refused, |()| passage)))
+    }
+
+    /// Checks what does not depend on an unseen script's text: its lock's name and database, and its user's rights.
+    fn check_unseen(&self, adopt: &Adopt, words: &[Bytes], session: &SessionView<'_>) -> Result<(), CommandError> {
+        let service = session.service;
+        let codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts)?;
+        for code in codes.iter().filter(|code| code.name != "evalsha_ro") {
+            self.check_name(&code.resource, None, service, service.clock.now());
+        }
+        session.connection.authorize(|rights| rights.check_adopted(&codes))
     }
 
     /// Returns the pending key that adoption would not let the client watch beside this request on `keys`.
@@ -402,6 +417,7 @@ impl UpstreamRelay {
     pub(super) fn end_transaction(&mut self) -> bool {
         let Some(pending) = &mut self.pending else { return false };
         pending.unjudged.clear();
+        pending.caching = None;
         pending.journal.take().is_some_and(|journal| journal.is_overtaken)
     }
 
@@ -414,6 +430,7 @@ impl UpstreamRelay {
     pub(super) fn note_for_switch(&mut self, head: &Head, input: &[u8], service: &Service) {
         note_client_kind(head, input, service);
         self.note_sequence(head, service);
+        self.note_caching(head, input);
 
         let cleared = self.pending.as_mut().and_then(|pending| pending.cleared.take());
         let Some(Request { keys, has_unseen_keys, passage, to_watch }) = cleared else {
@@ -452,6 +469,27 @@ impl UpstreamRelay {
         }
         let keys: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
         service.report_future_refusal(&keys, &shown(head.word(0)), &error);
+    }
+
+    fn note_caching(&mut self, head: &Head, input: &[u8]) {
+        if head.word(0) != b"client" {
+            return self.use_up_caching();
+        }
+
+        // A queued one is in the journal.
+        if self.journal().is_none()
+            && let Some([_, subcommand, choice]) = words_in(input).as_deref()
+            && subcommand.eq_ignore_ascii_case(b"caching")
+        {
+            self.pending_keys().caching = [&b"yes"[..], b"no"].into_iter().find(|it| choice.eq_ignore_ascii_case(it));
+        }
+    }
+
+    /// Notes a command, after which a `CLIENT CACHING` no longer applies unless a transaction is open.
+    pub(super) fn use_up_caching(&mut self) {
+        if let Some(pending) = self.pending.as_mut().filter(|pending| pending.journal.is_none()) {
+            pending.caching = None;
+        }
     }
 
     fn keep_unjudged(&mut self, code: LockCode, service: &Service) -> Result<(), CommandError> {

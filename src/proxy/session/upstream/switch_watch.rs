@@ -53,6 +53,10 @@ impl Occasion {
     fn discards(self) -> bool {
         matches!(self, Self::Queued | Self::HoldingBack)
     }
+
+    fn begins(self) -> bool {
+        self != Self::Multi
+    }
 }
 
 /// Pipelined requests of the proxy, whose replies are handled together.
@@ -189,7 +193,7 @@ impl UpstreamRelay {
     /// Watches and reads the switches of `patterns`. No request of the client may be in flight.
     fn watch_switches(&mut self, occasion: Occasion, patterns: Vec<Bytes>) {
         let discards = occasion.discards();
-        let begins = occasion != Occasion::Multi;
+        let begins = occasion.begins();
         if discards {
             self.send_for_exchange(&[b"DISCARD"]);
         }
@@ -198,12 +202,17 @@ impl UpstreamRelay {
             self.send_for_exchange(&[b"WATCH", &switch]);
             self.send_for_exchange(&[b"EXISTS", &switch]);
         }
+        // Those commands have used it up.
+        let caching = self.pending_keys().caching;
+        if let Some(choice) = caching {
+            self.send_for_exchange(&[b"CLIENT", b"CACHING", choice]);
+        }
         // Nothing follows until its reply: if it is refused, a request would run immediately.
         if begins {
             self.send_for_exchange(&[b"MULTI"]);
         }
 
-        let count = usize::from(discards) + 2 * patterns.len() + usize::from(begins);
+        let count = usize::from(discards) + 2 * patterns.len() + usize::from(caching.is_some()) + usize::from(begins);
         self.await_exchange(Purpose::Watching(occasion, patterns), count);
     }
 
@@ -252,7 +261,9 @@ impl UpstreamRelay {
             service.switches.note_switched(pattern);
         }
 
-        let error = replies.iter().find(|reply| is_error(reply));
+        // If CLIENT CACHING is refused, so was the client's.
+        let watching = replies.iter().take(usize::from(occasion.discards()) + 2 * patterns.len());
+        let error = watching.chain(replies.last().filter(|_| occasion.begins())).find(|reply| is_error(reply));
         let watch = if error.is_some() { SwitchWatch::Refused } else { SwitchWatch::Active };
         let has_discarded = replies.first().is_some_and(|reply| !is_error(reply));
         let has_begun = replies.last().is_some_and(|reply| !is_error(reply));
@@ -365,6 +376,16 @@ impl UpstreamRelay {
     /// Whether the next reply belongs to an [`Exchange`].
     pub(super) fn is_exchanging(&self) -> bool {
         matches!(self.gate, RequestGate::AwaitingReply(InternalRequest::SwitchWatch(_)))
+    }
+
+    /// If the awaited replies are for a wrapped request, returns whether that has been sent.
+    pub(super) fn is_wrapped_sent(&self) -> Option<bool> {
+        let RequestGate::AwaitingReply(InternalRequest::SwitchWatch(exchange)) = &self.gate else { return None };
+        match exchange.purpose {
+            Purpose::Watching(Occasion::Request, _) | Purpose::Abandoning(_) => Some(false),
+            Purpose::Running(_) => Some(true),
+            Purpose::Watching(..) | Purpose::Requeuing(_) => None,
+        }
     }
 
     fn send_for_exchange(&mut self, words: &[&[u8]]) {

@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use support::{Feature, Fleet, Kind, Proxy, Value, eventually};
+use support::{Feature, Fleet, Kind, Proxy, Relay, Value, eventually};
 use tokio::process::Command;
 
-use super::{adopt, pending, relaying, run, take};
+use super::{adopt, digest, pending, relaying, run, take};
 use crate::common::{PROXY, ended, former, granted, start, voters};
 
 const SWITCH: &str = "switch *lock:* --yes";
@@ -14,7 +14,7 @@ const SWITCH: &str = "switch *lock:* --yes";
 #[tokio::test]
 async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is_accepted() {
     // The pattern, the cause, and the commands through the second proxy.
-    const CASES: [(&str, &str, &str); 14] = [
+    const CASES: [(&str, &str, &str); 15] = [
         ("a:*", "expiry", "SET a:1 me NX; DEL a:1"),
         ("b:*", "code", "EVAL BOTH 2 b:1 c:1; DEL b:1 c:1"),
         ("c:*", "code", ""),
@@ -29,6 +29,7 @@ async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is
         ("l:*", "code", "MULTI; DEL result l:1; EXEC"),
         ("m:*", "code", "WATCH m:1; MULTI; SET result 1; EXEC"),
         ("n:*", "code", "EVAL OWN 1 n:1 1"),
+        ("o:*", "events", "PSUBSCRIBE *keyspace*:o:*"),
     ];
     let fleet = Fleet::start(Kind::any(), 4).await;
     let options = relaying(&fleet).set("adopt_pending", CASES.map(|(pattern, ..)| pattern).join(","));
@@ -61,7 +62,7 @@ async fn ordinary_locks_and_one_dead_primary_prevent_no_switch() {
         "MULTI; SETNX lock:c me; INCR visits; EXPIRE lock:c 5; EXEC; DEL lock:c lock:d",
         "WATCH lock:a; WATCH lock:a; MULTI; DEL lock:a; PUBLISH free a; EXEC; WATCH page; MULTI; DEL page; EXEC",
         "MULTI; HINCRBY lock:h me 1; EXPIRE lock:h 5; EXEC; DEL lock:h",
-        "PSUBSCRIBE __keyspace@0__:session:* __keyevent@0__:lpush lock:*",
+        "PSUBSCRIBE __keyspace@0__:session:* __keyevent@0__:lpush lock:* *:lock:* *keys*",
     ] {
         run(&first, commands).await;
         run(&second, commands).await;
@@ -241,4 +242,54 @@ async fn a_switch_holds_for_each_name_of_its_upstream() {
     second.restart().await;
     run(&second, "SET lock:a me NX EX 50").await;
     assert!(!fleet[3].exists("lock:a").await);
+}
+
+#[tokio::test]
+async fn a_switch_moves_no_locks_of_proxies_for_another_database() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let own = start(pending(&fleet)).await;
+    let _other = start(pending(&fleet).set("upstream", format!("redis://{}/2", fleet[3].address()))).await;
+    assert!(adopt(&own, SWITCH, 1).await.contains("--accept upstream"));
+}
+
+#[tokio::test]
+async fn what_appears_after_the_first_check_prevents_the_switch() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let link = Relay::start(fleet[3].address());
+    let (slow, other) = (start(pending(&fleet).set("upstream", link.address())).await, start(pending(&fleet)).await);
+
+    // The scan comes between the first check and the prompt.
+    link.hold_from("\nSCAN\r");
+    let meanwhile = async {
+        link.holding().await;
+        run(&other, "SET lock:a me NX EX 600; DEL lock:a").await;
+        link.heal();
+    };
+    let (refusal, ()) = tokio::join!(adopt(&slow, SWITCH, 1), meanwhile);
+    assert!(refusal.contains("--accept ttl"), "{refusal}");
+    assert!(fleet[3].command(&["KEYS", "*switch*"]).await.items().is_empty());
+}
+
+#[tokio::test]
+async fn later_calls_of_an_unseen_script_are_judged_too() {
+    const TAKE: &str = "return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2])";
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(relaying(&fleet).set("adopt_pending", "a:*,b:*,c:*,d:*")).await;
+    let unseen = format!("EVALSHA {} 1", digest(&fleet[3], TAKE).await);
+    for commands in [
+        format!("{unseen} a:1 me 1; {unseen} a:2 me 600000; {unseen} a:3 me 2; DEL a:2"),
+        format!("{unseen} b:1 me 1; {unseen} b:2 me 600000; DEL b:2"),
+        format!("{unseen} c:1 me 1; SELECT 1; {unseen} c:1 me 1"),
+        format!("{unseen} d:1 7 1; {unseen} d:2 99999999999 2; DEL d:1 d:2"),
+    ] {
+        run(&proxy, &commands).await;
+    }
+
+    // For the other patterns, the text is known without a further call.
+    proxy.command(&["EVAL", TAKE, "1", "b:3", "me", "1"]).await;
+    for (pattern, cause) in [("a:*", "ttl"), ("b:*", "ttl"), ("c:*", "databases")] {
+        let refusal = adopt(&proxy, &format!("switch {pattern} --yes"), 1).await;
+        assert!(refusal.contains(&format!("--accept {cause}")), "{pattern}: {refusal}");
+    }
+    adopt(&proxy, "switch d:* --yes", 0).await;
 }

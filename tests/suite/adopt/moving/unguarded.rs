@@ -271,9 +271,13 @@ async fn the_right_to_lock_is_needed_only_after_the_switch() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(&file, "users:\n  - {name: default, nopass: true, inspect: ['*']}\n").expect("it is writable");
-    let proxy = start(pending(&fleet).argument("--config").argument(file.path().to_string_lossy())).await;
-    run(&proxy, "SET lock:a me NX EX 50; DEL lock:a").await;
-    assert!(adopt(&proxy, "switch *lock:* --yes", 1).await.contains("--accept rights"));
+    let options = relaying(&fleet).set("adopt_pending", "*lock:*,scripted:*");
+    let proxy = start(options.argument("--config").argument(file.path().to_string_lossy())).await;
+    let unseen = digest(&fleet[3], RELEASE).await;
+    run(&proxy, &format!("SET lock:a me NX EX 50; DEL lock:a; EVALSHA {unseen} 1 scripted:a me")).await;
+    for pattern in ["*lock:*", "scripted:*"] {
+        assert!(adopt(&proxy, &format!("switch {pattern} --yes"), 1).await.contains("--accept rights"), "{pattern}");
+    }
 
     run(&proxy, "RLOCKS ADOPTION *lock:* SWITCH").await;
     assert!(take(&proxy, "lock:a", "me").await.is_error_with("NOPERM"));
@@ -321,4 +325,65 @@ async fn a_refused_select_changes_nothing() {
     client.call(&["DEL", "lock:b"]).await;
     assert!(!client.call(&["EXEC"]).await.is_error());
     assert_eq!(proxy.counter("adopted_in_two_databases").await, 0);
+}
+
+#[tokio::test]
+async fn client_caching_applies_to_the_same_commands_as_on_the_upstream() {
+    const READS: [&str; 7] = [
+        "CACHING; MULTI; GET data; GET lock:a; EXEC",
+        "CACHING; MULTI; PTTL lock:a; GET data; EXEC",
+        "WATCH other; CACHING; MULTI; GET data; EXEC",
+        "CACHING; PING; MULTI; GET data; GET lock:a; EXEC",
+        "CACHING; DEL lock:a; MULTI; GET data; GET lock:a; EXEC",
+        "CACHING; MULTI; GET lock:a; EXEC; MULTI; GET data; GET lock:a; EXEC",
+        "CLIENT TRACKING OFF; CACHING; MULTI; GET data; INCR lock:n; EXEC",
+    ];
+    let fleet = Fleet::start(Kind::any_with(Feature::ReferenceReplies), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let is_invalidated = async |mut client: ByteClient, commands: &str| {
+        let mut last = Value::ok();
+        for command in commands.split("; ") {
+            last = client.call(&command.split(' ').collect::<Vec<_>>()).await;
+        }
+        assert!(matches!(last, Value::Array(_)), "{commands}: {last:?}");
+
+        fleet[3].command(&["INCR", "data"]).await;
+        matches!(client.call(&["PING"]).await, Value::Push(_))
+    };
+
+    for (mode, choice) in [("OPTIN", "YES"), ("OPTOUT", "NO")] {
+        for (index, reads) in READS.iter().enumerate() {
+            let reads = reads.replace("CACHING", &format!("CLIENT CACHING {choice}"));
+            let commands = format!("HELLO 3; CLIENT TRACKING ON {mode}; {reads}");
+            let expected = is_invalidated(fleet[3].connect().await, &commands).await;
+            assert!(index > 0 || expected == (mode == "OPTIN"));
+            assert_eq!(is_invalidated(proxy.connect().await, &commands).await, expected, "{commands}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_wrapped_request_that_hangs_holds_back_no_renewal() {
+    // The upstream hangs before the request is sent, or after.
+    let check = async |held: &str| {
+        let mut fleet = Fleet::start(Kind::any(), 4).await;
+        let link = Relay::start(fleet[3].address());
+        let options = pending(&fleet).set("upstream", link.address()).set("upstream_down", "ping");
+        let proxy = start(options.set("adopt", "moved:*")).await;
+        let mut client = open(&proxy, "SET moved:a me NX EX 50; GET lock:a").await;
+
+        link.hold_from(format!("\n{held}\r"));
+        client.send(&["INCR", "lock:n"]).await;
+        client.send(&["EXPIRE", "moved:a", "50"]).await;
+        link.holding().await;
+        fleet[3].pause();
+        assert!(client.read_reply().await.is_error_with("UPSTREAMDOWN"), "{held}");
+        assert_eq!(client.read_reply().await, Value::Integer(1), "{held}");
+
+        link.heal();
+        fleet[3].resume();
+        eventually(async || !client.call(&["INCR", "lock:m"]).await.is_error(), "the upstream to be used again").await;
+        assert_eq!(client.call(&["GET", "lock:m"]).await, Value::bulk("1"));
+    };
+    tokio::join!(check("WATCH"), check("INCR"));
 }
