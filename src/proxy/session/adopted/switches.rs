@@ -39,22 +39,23 @@ struct Pending {
     refusals: Mutex<Refusals>,
 }
 
-/// The first call of a script whose text the proxy has not seen, with the largest numbers of its later calls.
+/// The first call of a script whose text the proxy has not seen.
 struct UnseenCall {
     words: Vec<Bytes>,
+    /// A copy with the largest numbers of the later calls, since any may be a ttl.
+    raised: Vec<Bytes>,
     database: u32,
     asking: Asking,
 }
 
 impl UnseenCall {
-    /// Any number may be a ttl.
     fn raise_numbers(&mut self, later: &[Bytes]) {
         let has_same_form = self.words.len() == later.len() && self.words.get(2) == later.get(2);
         if !has_same_form {
             return;
         }
 
-        for (kept, word) in self.words.iter_mut().zip(later).skip(3) {
+        for (kept, word) in self.raised.iter_mut().zip(later).skip(3) {
             if parse_integer(kept).is_some_and(|number| parse_integer(word) > Some(number)) {
                 *kept = Bytes::copy_from_slice(word);
             }
@@ -79,6 +80,13 @@ impl Pending {
 
     fn refusals(&self) -> MutexGuard<'_, Refusals> {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note_refusal(&self, error: &CommandError) {
+        if let Some(remedy) = error.remedy() {
+            tracing::warn!(error = error.to_string(), "lock code is refused after the switch: {remedy}");
+            self.refusals().note_error(error);
+        }
     }
 }
 
@@ -252,7 +260,8 @@ impl Switches {
 
             let longest = SCRIPT_BYTES / words.len();
             let kept = words.iter().map(|word| Bytes::copy_from_slice(word.get(..longest).unwrap_or(word)));
-            unseen.insert(digest, UnseenCall { words: kept.collect(), database, asking: Asking::Unneeded });
+            let words: Vec<Bytes> = kept.collect();
+            unseen.insert(digest, UnseenCall { raised: words.clone(), words, database, asking: Asking::Unneeded });
             is_first = true;
         }
         is_first
@@ -273,20 +282,21 @@ impl Switches {
         let Some(pending) = self.patterns.get(pattern) else { return };
         let seen: Vec<_> = pending.unseen().extract_if(|digest, _| texts.knows(*digest)).collect();
         for (_, call) in seen {
-            if let Err(error) = self.foresee_kept(&call, texts)
-                && let Some(remedy) = error.remedy()
-            {
-                tracing::warn!(error = error.to_string(), "lock code is refused after the switch: {remedy}");
-                pending.refusals().note_error(&error);
+            if let Err(error) = self.foresee_kept(&call, texts) {
+                pending.note_refusal(&error);
             }
         }
     }
 
     fn foresee_kept(&self, call: &UnseenCall, texts: &ScriptTexts) -> Result<(), CommandError> {
-        match self.adopt.passage(&call.words, usize::MAX, texts, call.database) {
+        let foresee = |words: &[Bytes]| match self.adopt.passage(words, usize::MAX, texts, call.database) {
             Passage::Refused(error) => Err(error),
             passage => passage.codes().iter().try_for_each(|code| self.foresee(code)),
-        }
+        };
+
+        // No client may have sent the copy, so only its ttl counts.
+        let _ = foresee(&call.raised);
+        foresee(&call.words)
     }
 
     /// Like [`Self::dry_run`], for code that has run without the guard, and so in an unknown state.
@@ -313,9 +323,11 @@ impl Switches {
     pub(super) fn dry_run(&self, code: &LockCode, state: &[u8], texts: &ScriptTexts) -> Result<DryRun, CommandError> {
         for pending in self.of(code.resource.as_bytes()) {
             let kept = code.digest().and_then(|digest| pending.unseen().remove(&digest));
-            // That notes its ttl. For errors, a real state is better evidence than the trials.
-            if let Some(call) = kept {
-                let _ = self.foresee_kept(&call, texts);
+            // An expiry depends on the arguments. For other errors, a real state is better evidence than the trials.
+            if let Some(Err(error @ CommandError::AdoptedNoExpiry(_))) =
+                kept.map(|call| self.foresee_kept(&call, texts))
+            {
+                pending.note_refusal(&error);
             }
         }
 

@@ -271,23 +271,29 @@ async fn what_appears_after_the_first_check_prevents_the_switch() {
 }
 
 #[tokio::test]
-async fn later_calls_of_an_unseen_script_are_judged_too() {
-    const TAKE: &str = "return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2])";
+async fn the_first_call_and_the_longest_ttl_of_an_unseen_script_are_judged() {
+    const TAKE: &str = "if ARGV[2] == '0' then return redis.call('set', KEYS[1], ARGV[1], 'nx') end \
+        return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', ARGV[2])";
     let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(relaying(&fleet).set("adopt_pending", "a:*,b:*,c:*,d:*")).await;
+    let proxy = start(relaying(&fleet).set("adopt_pending", "a:*,b:*,c:*,d:*,e:*,f:*")).await;
     let unseen = format!("EVALSHA {} 1", digest(&fleet[3], TAKE).await);
     for commands in [
         format!("{unseen} a:1 me 1; {unseen} a:2 me 600000; {unseen} a:3 me 2; DEL a:2"),
         format!("{unseen} b:1 me 1; {unseen} b:2 me 600000; DEL b:2"),
         format!("{unseen} c:1 me 1; SELECT 1; {unseen} c:1 me 1"),
         format!("{unseen} d:1 7 1; {unseen} d:2 99999999999 2; DEL d:1 d:2"),
+        format!("{unseen} e:1 me 0; {unseen} e:2 me 1; DEL e:1 e:2"),
+        format!("{unseen} f:1 me 0; {unseen} f:2 me 1; DEL f:1 f:2"),
     ] {
         run(&proxy, &commands).await;
     }
 
     // For the other patterns, the text is known without a further call.
-    proxy.command(&["EVAL", TAKE, "1", "b:3", "me", "1"]).await;
-    for (pattern, cause) in [("a:*", "ttl"), ("b:*", "ttl"), ("c:*", "databases")] {
+    for key in ["b:3", "f:3"] {
+        proxy.command(&["EVAL", TAKE, "1", key, "me", "1"]).await;
+    }
+    for (pattern, cause) in [("a:*", "ttl"), ("b:*", "ttl"), ("c:*", "databases"), ("e:*", "expiry"), ("f:*", "expiry")]
+    {
         let refusal = adopt(&proxy, &format!("switch {pattern} --yes"), 1).await;
         assert!(refusal.contains(&format!("--accept {cause}")), "{pattern}: {refusal}");
     }
