@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use support::{Direction, Fault, Kind, Relay, Value, eventually, shared, unique_key};
+use futures_util::future::join_all;
+use support::{Direction, Fault, Fleet, Kind, Relay, Value, eventually, shared, unique_key};
 use tokio::task::JoinSet;
 
 use crate::common::{LONGEST_TTL, Rig, SESSION_TTL, every_rig, granted, occupy, patient, relays, resp3, start};
@@ -171,6 +172,24 @@ async fn concurrent_requests_of_one_owner_hold_one_permit() {
         };
         tokio::join!(come_and_go, ask_twice);
     }
+}
+
+/// A key of another type reads as a free permit and refuses the attempt, as if a rival had been faster.
+#[tokio::test]
+async fn a_request_that_loses_every_free_permit_starts_over() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses())).await;
+    for server in fleet.iter() {
+        for number in 0..4 {
+            server.command(&["RPUSH", &record("exports", number), "rival"]).await;
+        }
+    }
+    let votes = async || join_all(fleet.iter().map(|server| server.calls("set"))).await.into_iter().sum::<u64>();
+
+    let before = votes().await;
+    assert!(proxy.command(&["RLOCK", "exports", LONGEST_TTL, "PERMITS", "4"]).await.is_null());
+    let cast = votes().await - before;
+    assert!(cast >= 2 * 4 * 2, "two passes over four permits need a quorum each time, but there were {cast} votes");
 }
 
 #[tokio::test]

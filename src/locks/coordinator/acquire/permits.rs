@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 use std::iter::once;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ use crate::limits::{
     PERMIT_SCARCITY,
 };
 use crate::lock::{
-    AcquireVote, DeleteReason, Holder, LockKind, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen,
+    AcquireVote, DeleteReason, Holder, LockKind, Moment, NodeId, NodeSet, Owner, PermitChoice, Permits, PermitsSeen,
     PermitsVote, Quorum, Resource, Token, Ttl,
 };
 use crate::primary::{Count, Ticket, Voters, operation};
@@ -55,6 +55,13 @@ enum ReadUntil {
     Quorum,
     /// Stop once the outstanding replies can no longer change which of the semaphore's permits are held.
     Settled(Voters),
+}
+
+/// How a read has found a semaphore.
+enum Outlook {
+    /// Most permits would have stayed free after the reader and the waiters ahead had got theirs.
+    MostlyFree,
+    Busy,
 }
 
 impl Count for PermitsRead {
@@ -117,7 +124,30 @@ impl Coordinator {
                 decided => return decided,
             }
         }
+
+        // By bad luck, one rival can win the race for each of a few permits in turn.
         let began = self.clock.now();
+        let mut tried = self.try_permits(request, (permits, reserved), (began, is_first), client).await;
+        if matches!(tried, ControlFlow::Continue(Outlook::MostlyFree)) && !client.has_left() {
+            tried = self.try_permits(request, (permits, reserved), (began, false), client).await;
+        }
+        tried.break_value().unwrap_or_else(|| {
+            mostly_free.remove(semaphore);
+            Decided::Held
+        })
+    }
+
+    /// Tries each permit at most once. Continues if it gets none, with the outlook before its last attempt.
+    async fn try_permits(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        (permits, reserved): (Permits, usize),
+        (began, mut is_first): (Moment, bool),
+        client: &ClientPresence,
+    ) -> ControlFlow<Decided, Outlook> {
+        let mostly_free = &self.hints.mostly_free;
+        let semaphore = hash_keys([request.resource()]);
+        let mut outlook = Outlook::Busy;
         let mut tried = Vec::new();
         let mut held = BTreeSet::new();
         while tried.len() < permits.count() {
@@ -125,7 +155,7 @@ impl Coordinator {
                 Ok(Some(_)) if !is_first && client.has_left() => break,
                 Ok(Some(chosen)) => chosen,
                 Ok(None) => break,
-                Err(reason) => return Decided::no_quorum(reason),
+                Err(reason) => return ControlFlow::Break(Decided::no_quorum(reason)),
             };
             let permit = permit_request(request, number);
             let is_first = std::mem::take(&mut is_first);
@@ -140,14 +170,16 @@ impl Coordinator {
                 mostly_free.remove(semaphore);
             }
             if !matches!(decided, Decided::Held) {
-                return decided;
+                return ControlFlow::Break(decided);
             }
 
             // In a busy semaphore some permit is always changing hands, and all losers would race for that one too.
             tried.push(number);
             held.insert(number);
             let taken = seen.held(self.quorum());
-            let is_scarce = seen.free(self.quorum()).count() * PERMIT_SCARCITY < taken.len();
+            let free = seen.free(self.quorum()).count();
+            let is_scarce = free * PERMIT_SCARCITY < taken.len();
+            outlook = if free > taken.len() + reserved + 1 { Outlook::MostlyFree } else { Outlook::Busy };
             held.extend(taken.into_iter().map(|(number, _)| number));
 
             let is_hopeless = is_scarce && tried.len() >= PERMIT_RETRY_RACES;
@@ -156,8 +188,7 @@ impl Coordinator {
                 tried = held.iter().copied().collect();
             }
         }
-        mostly_free.remove(semaphore);
-        Decided::Held
+        ControlFlow::Continue(outlook)
     }
 
     /// Reads the permits until it finds one that is worth an attempt, and is not in `tried`.
