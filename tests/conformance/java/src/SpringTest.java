@@ -15,6 +15,7 @@ import java.util.List;
 import java.util.Queue;
 import java.util.UUID;
 import java.util.concurrent.Callable;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.Lock;
@@ -110,6 +111,16 @@ final class SpringTest {
     @SchedulerLock(name = "#{#a0}", lockAtMostFor = "6s")
     public <T> T atMost(String name, Callable<T> work) throws Exception {
       return work.call();
+    }
+  }
+
+  /** As in Spring Boot, its main thread returns, and another keeps the process alive. */
+  static class Service {
+    public static void main(String[] args) {
+      var locks = RedlockClient.create(Rig.PROXY);
+      new RedlockRegistry(locks, "registry", Rig.SHORT_TTL).obtain("service").lock();
+      System.out.println("locked");
+      new Thread(new FutureTask<>(System.in::read)).start();
     }
   }
 
@@ -260,6 +271,19 @@ final class SpringTest {
     Rig.assertHeld(rival, "registry:ended", Duration.ZERO);
     assertTrue(lock.tryLock(Rig.PATIENCE.toSeconds(), SECONDS));
     lock.unlock();
+  }
+
+  @Test
+  @ResourceLock(CPU)
+  void theLockOfTheMainThreadLastsAsLongAsTheProcess() throws Exception {
+    Process service = new ProcessBuilder("java", "@boot3", Service.class.getName()).start();
+    try {
+      assertEquals("locked", service.inputReader().readLine());
+      Rig.assertHeld(rival, "registry:service", Rig.BEYOND_TTL);
+    } finally {
+      service.destroy();
+    }
+    Rig.assertFree(rival, "registry:service");
   }
 
   @Test

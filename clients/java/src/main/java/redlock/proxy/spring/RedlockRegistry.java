@@ -19,7 +19,7 @@ import redlock.proxy.Term;
 
 /**
  * A lock registry for Spring Integration 6 and 7, whose locks are renewed until they are unlocked,
- * or their thread ends.
+ * or their thread ends. Those of the thread named {@code main} outlive it.
  *
  * <p>As Spring's components require, and unlike a {@link Term}, these locks belong to a thread and
  * are re-entrant. If one has been lost, a nested {@code lock} and the last {@code unlock} throw
@@ -160,7 +160,10 @@ public final class RedlockRegistry implements LockRegistry {
 
       try {
         Term term = client.acquire(LockRequest.of(key).ttl(ttl).waitAtMost(wait));
-        term.renewWhileAlive(Thread.currentThread());
+        // A service's main thread returns after the startup, and its locks are the process's.
+        if (!Thread.currentThread().getName().equals("main")) {
+          term.renewWhileAlive(Thread.currentThread());
+        }
         term.onLost(loss -> LOG.log(Level.WARNING, "{0}", loss.getMessage()));
         holds.get().put(key, new Hold(term, 1));
         return true;
