@@ -330,6 +330,10 @@ class Locks(unittest.IsolatedAsyncioTestCase):
                 while await connections("nothing") > 1:
                     pass
 
+    def test_no_client_info_is_sent(self) -> None:
+        url, _ = self.faulty("hold", "SETINFO")
+        self.client(url).lock("py:handshake", wait=0).acquire().release()
+
     def take_over(self, key: str, term: Term) -> None:
         operator: Any = self.enterContext(redis.Redis.from_url(os.environ["PROXIES"], protocol=2))
         self.assertTrue(operator.execute_command("RLOCK", key, 60_000, "OWNER", term.owner, "WAIT", 2_000))

@@ -41,6 +41,14 @@ TRIAL_PAUSE = 1.0
 
 log = logging.getLogger("redlock_proxy")
 
+# CLIENT SETINFO would be relayed, and locks must not depend on the upstream.
+try:
+    from redis.driver_info import DriverInfo
+
+    NO_CLIENT_INFO: dict[str, Any] = {"driver_info": DriverInfo(name="", lib_version="")}
+except ImportError:  # Before redis-py 7.2.
+    NO_CLIENT_INFO = {"lib_name": None, "lib_version": None}
+
 
 def is_transient(error: redis.RedisError) -> bool:
     """Whether a retry may succeed."""
@@ -150,6 +158,12 @@ class Lane:
         except Unsent as unsent:
             if isinstance(unsent.error, redis.DataError):
                 raise
+        except redis.ConnectionError as error:
+            # Without a handshake, a proxy at its limit refuses the command, or seems only to close the connection.
+            # The command is then in doubt, but its retry must use the lane.
+            if "max number of clients" not in str(error):
+                self._paused_until = now() + BYPASS_PAUSE
+                raise
 
         # The shared connection may still work, as while the name server is down.
         self._paused_until = now() + BYPASS_PAUSE
@@ -187,7 +201,7 @@ class Lane:
 class Proxy:
     def __init__(self, url: str, options: dict[str, Any]) -> None:
         fixed = {"protocol": 2, "decode_responses": True, "retry": Retry(NoBackoff(), 0), "socket_timeout": None}
-        settings = {**options, **parse_address(url), **fixed}
+        settings = {**options, **parse_address(url), **NO_CLIENT_INFO, **fixed}
         self.name = settings.get("path") or f"{settings.get('host', 'localhost')}:{settings.get('port', 6379)}"
         self._factory = ConnectionPool(**settings)
         self._tls: Any = None
