@@ -272,7 +272,7 @@ test('readers share a connection if no other can be opened', async (context) => 
   await Promise.all(Array.from({ length: 8 }, read));
 });
 
-test('tries share a connection unless replies are slow', { timeout: 60_000 }, async (context) => {
+test('tries share a connection unless replies are slow', async (context) => {
   const { mock } = context.mock.method(Redis.prototype, 'connect');
   const connections = async (slowWord) => {
     const { client, port } = await faulty(context, 'slow', slowWord);
@@ -284,7 +284,7 @@ test('tries share a connection unless replies are slow', { timeout: 60_000 }, as
   context.after(() => held.release());
   assert.ok((await connections('RLOCK')) > 10);
   // A busy machine makes some replies slow too.
-  while ((await connections('nothing')) > 1) context.signal.throwIfAborted();
+  for (let left = 30; (await connections('nothing')) > 1; left--) assert.ok(left > 0, 'fast tries keep opening connections');
 });
 
 test('neither a blocked event loop nor an extreme wait passes for a silent proxy', async (context) => {
