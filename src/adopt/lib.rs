@@ -9,12 +9,13 @@
 //!
 //! `one_key` implements the commands, `lua` interprets scripts, `scripts` caches their texts by digest, and `deferred`
 //! handles their writes to other keys. `hash_value` stores a re-entrant lock, and `redisson` has what is particular to
-//! that library. `survey` lists the locks that could be adopted, `passage` and `pending` move them, and `refusals`
-//! finds what the move would break.
+//! that library. `survey` lists the locks that could be adopted, `passage`, `pending` and `enclosed` move them,
+//! and `refusals` finds what the move would break.
 //!
 //! This crate does no I/O and reads no clock.
 
 mod deferred;
+mod enclosed;
 mod hash_value;
 mod hashes;
 pub mod limits;
@@ -37,6 +38,7 @@ use redlock_core::lock::{FenceNumber, Moment, Resource};
 use redlock_resp::{CommandError, NextWord, Reply, Words, glob, parse_integer as integer, printable};
 
 pub use self::deferred::{DeferredWrite, is_publish};
+pub use self::enclosed::enclose;
 pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};

@@ -102,13 +102,12 @@ impl LockCode {
                     script.extend(format!(", redis.pcall({})", append("ARGV", &mut arguments, words)).bytes());
                 }
                 Instruction::Script(lua, call) => {
-                    script.extend(b", (function(KEYS, ARGV)\n");
-                    script.extend(if lua.text.starts_with(b"#!") { "--" } else { "" }.bytes());
-                    script.extend(&lua.text);
+                    script.extend(b", ");
+                    script.extend(function_of(&lua.text));
                     let own_keys = append("KEYS", &mut keys, &call.keys);
                     let own_arguments = append("ARGV", &mut arguments, &call.arguments);
                     // A nil would end the list.
-                    script.extend(format!("\nend)({{{own_keys}}}, {{{own_arguments}}}) or false").bytes());
+                    script.extend(format!("({{{own_keys}}}, {{{own_arguments}}}) or false").bytes());
                 }
                 Instruction::UnknownScript => {
                     script.extend(b", {err = 'NOSCRIPT No matching script. Please use EVAL.'}");
@@ -127,30 +126,12 @@ impl LockCode {
         self.flags_line(SwitchKeys::Declared).contains(UNDECLARED_KEYS)
     }
 
-    /// Returns the first line of that request's script, with the flags of the client's own scripts.
     fn flags_line(&self, form: SwitchKeys) -> String {
-        let mut flags = BTreeSet::new();
-        let mut has_undeclared_keys = form == SwitchKeys::Undeclared;
-        for instruction in &self.instructions {
-            let Instruction::Script(lua, _) = instruction else { continue };
-            let line = lua.text.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default();
-            let line = str::from_utf8(line).unwrap_or_default().trim_end();
-            if line.starts_with("#!") && self.instructions.len() == 1 {
-                let slots = if form == SwitchKeys::Undeclared { " flags=allow-cross-slot-keys" } else { "" };
-                return format!("{line}{slots}\n");
-            }
-
-            match line.strip_prefix(DRAGONFLY_FLAGS) {
-                Some(own) => flags.extend(own.split(char::is_whitespace).take(1).flat_map(|own| own.split([',', ';']))),
-                // The line below overrides the server's default flags, on which the script may rely.
-                None => has_undeclared_keys |= KeyTemplate::is_any_in(&lua.text),
-            }
-        }
-
-        // The switch must be checked atomically with the code, whatever the server's default is.
-        flags.retain(|flag| !matches!(*flag, "" | "disable-atomicity"));
-        flags.extend(has_undeclared_keys.then_some(UNDECLARED_KEYS));
-        format!("{DRAGONFLY_FLAGS}{}\n", Vec::from_iter(flags).join(","))
+        let texts = self.instructions.iter().filter_map(|instruction| match instruction {
+            Instruction::Script(lua, _) => Some(&lua.text),
+            Instruction::Command(_) | Instruction::UnknownScript => None,
+        });
+        flags_line(texts, self.instructions.len() == 1, form)
     }
 
     /// Gives the encoded error that a script has raised on the upstream its own line numbers and digest.
@@ -196,13 +177,44 @@ impl LockCode {
     }
 }
 
+/// Returns the first line of a script that encloses `texts`, with their own flags. `is_alone` means that it runs nothing else.
+pub(crate) fn flags_line<'a>(texts: impl Iterator<Item = &'a Bytes>, is_alone: bool, form: SwitchKeys) -> String {
+    let mut flags = BTreeSet::new();
+    let mut has_undeclared_keys = form == SwitchKeys::Undeclared;
+    for text in texts {
+        let line = text.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let line = str::from_utf8(line).unwrap_or_default().trim_end();
+        if line.starts_with("#!") && is_alone {
+            let slots = if form == SwitchKeys::Undeclared { " flags=allow-cross-slot-keys" } else { "" };
+            return format!("{line}{slots}\n");
+        }
+
+        match line.strip_prefix(DRAGONFLY_FLAGS) {
+            Some(own) => flags.extend(own.split(char::is_whitespace).take(1).flat_map(|own| own.split([',', ';']))),
+            // The line below overrides the server's default flags, on which the script may rely.
+            None => has_undeclared_keys |= KeyTemplate::is_any_in(text),
+        }
+    }
+
+    // The switch must be checked atomically with the code, whatever the server's default is.
+    flags.retain(|flag| !matches!(*flag, "" | "disable-atomicity"));
+    flags.extend(has_undeclared_keys.then_some(UNDECLARED_KEYS));
+    format!("{DRAGONFLY_FLAGS}{}\n", Vec::from_iter(flags).join(","))
+}
+
+/// Returns a client's script as a Lua function of `KEYS` and `ARGV`.
+pub(crate) fn function_of(text: &[u8]) -> Vec<u8> {
+    let comment = if text.starts_with(b"#!") { "--" } else { "" };
+    [b"(function(KEYS, ARGV)\n", comment.as_bytes(), text, b"\nend)"].concat()
+}
+
 fn guard_lines() -> impl Iterator<Item = &'static str> {
     GUARD.split_inclusive('\n').filter(|line| !line.starts_with("--"))
 }
 
-/// Appends `words` to the script's `table`, and returns the Lua expressions for them.
+/// Appends `words` to the script's `table`, and returns the Lua expression for them. A call can list only 250 arguments.
 fn append(table: &str, all: &mut Vec<Bytes>, words: &[Bytes]) -> String {
-    let expressions: Vec<String> = (1..=words.len()).map(|index| format!("{table}[{}]", all.len() + index)).collect();
+    let first = all.len() + 1;
     all.extend_from_slice(words);
-    expressions.join(", ")
+    format!("unpack({table}, {first}, {})", all.len())
 }

@@ -263,7 +263,6 @@ pub(super) struct LogOnce {
     refused_write: AtomicBool,
     overwrite: AtomicBool,
     save_after_release: AtomicBool,
-    missing_expiry: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
     /// When a client was last logged as rejected at the connection limit.
@@ -382,17 +381,6 @@ impl Service {
                 key = shown(key),
                 "a script saves data and releases its lock, so the next holder of an adopted lock may read the previous \
                  data: release with a separate command; this is logged once"
-            );
-        }
-    }
-
-    /// Likewise for a pending lock that was held without an expiry.
-    pub(super) fn report_missing_expiry(&self, key: &[u8]) {
-        self.switches.note(key, |refusals| refusals.note(Cause::Expiry));
-        if !self.log_once.missing_expiry.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                key = shown(key),
-                "a pending lock had no expiry, and would end early after the switch: give it one; this is logged once"
             );
         }
     }

@@ -73,7 +73,7 @@ pub(in crate::session) fn judge(code: &LockCode, state: &[u8], service: &Service
                 service.report_save_after_release(code.resource.as_bytes());
             }
             if found.lacked_expiry {
-                service.report_missing_expiry(code.resource.as_bytes());
+                service.switches.note_missing_expiry(code.resource.as_bytes());
             }
         }
         Err(error) => service.report_future_refusal(&code.keys().collect::<Vec<_>>(), code.name, &error),

@@ -111,6 +111,10 @@ impl UpstreamProbe {
         if let Answer::Integer(count) = answer? { Some(count > 0) } else { None }
     }
 
+    pub(super) async fn lacks_expiry(&self, key: &[u8], options: &ConnectOptions) -> bool {
+        matches!(self.ask(&[b"PTTL", key], options).await, Some(Answer::Integer(-1)))
+    }
+
     pub(super) async fn identity(&self) -> UpstreamIdentity {
         let info = self.ask(&[b"INFO", b"replication"], &ConnectOptions::default()).await;
         UpstreamIdentity {

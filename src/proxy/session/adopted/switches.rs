@@ -29,6 +29,7 @@ pub(crate) struct Switches {
     pub(in crate::session) upstream: UpstreamProbe,
     /// The scripts that have been loaded on the upstream, which sees them only inside the guard.
     loaded: Mutex<HashSet<ScriptDigest>>,
+    has_logged_expiry: AtomicBool,
 }
 
 #[derive(Default)]
@@ -137,6 +138,7 @@ impl Switches {
             patterns: adopt.pending_patterns().iter().map(|pattern| (pattern.clone(), Pending::default())).collect(),
             upstream,
             loaded: Mutex::default(),
+            has_logged_expiry: AtomicBool::new(false),
         })
     }
 
@@ -185,6 +187,26 @@ impl Switches {
 
         let are_unset = self.are_unset(&patterns);
         if are_unset && found.contains(&None) { None } else { Some(are_unset) }
+    }
+
+    /// Notes those of `locks` that have no expiry, just before their release.
+    pub(in crate::session) async fn check_expiries(&self, locks: &[Bytes], client: &ConnectOptions) {
+        let check = async |lock: &Bytes| {
+            if self.upstream.lacks_expiry(lock, client).await {
+                self.note_missing_expiry(lock);
+            }
+        };
+        join_all(locks.iter().map(check)).await;
+    }
+
+    pub(super) fn note_missing_expiry(&self, key: &[u8]) {
+        self.note(key, |refusals| refusals.note(Cause::Expiry));
+        if !self.has_logged_expiry.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                key = shown(key),
+                "a pending lock had no expiry, and would end early after the switch: give it one; this is logged once"
+            );
+        }
     }
 
     pub(in crate::session) fn note_switched(&self, pattern: &[u8]) {

@@ -1,8 +1,8 @@
 //! Keeps requests on pending keys unchanged until the switch.
 //!
 //! Outside a transaction, code on one lock runs inside the guard. Any other request is relayed as it is, and is counted if
-//! adoption would refuse it. If it could take a lock, it runs behind [a watch on the switch](super::switch_watch). Otherwise it
-//! is enough to read the switch first. [`super::queuing`] has the rule for transactions.
+//! adoption would refuse it. If it could take a lock, it runs behind [a watch on the switch](super::switch_watch) or, failing
+//! that, [inside a script](enclose). Otherwise it is enough to read the switch first. [`super::queuing`] has the rule for transactions.
 //!
 //! Once the switch is known, all requests are read as adopted. So they are on an upstream with hash slots, which may refuse a
 //! transaction that watches the switch's slot.
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
 
 use super::adopting::WATCHED_ALONE;
@@ -19,12 +19,17 @@ use super::journal::{Journal, Role};
 use super::switch_watch::{SwitchWatch, Wrapped, may_take_lock, no_script};
 use super::{RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Cause, LockCode, Passage, ScriptDigest, Touch, shown, touches};
+use crate::command::adopt::{
+    Adopt, Cause, LockCode, Passage, ScriptDigest, Touch, enclose, shown, switch_key, touches,
+};
 use crate::lock::Moment;
-use crate::protocol::{Head, NextWord, Words};
+use crate::protocol::{Head, NextWord, Words, encode_request};
 use crate::relay::ConnectOptions;
 use crate::session::Service;
 use crate::session::mode::ConnectionState;
+
+/// Each costs a read on the upstream.
+const CHECKED_DELETIONS: usize = 8;
 
 /// Where a request goes.
 pub(super) enum Way {
@@ -90,6 +95,8 @@ pub(super) struct Request {
     pub(super) passage: Passage,
     /// The patterns whose switches it must not follow, if reading them is not enough.
     pub(super) to_watch: Option<Vec<Bytes>>,
+    /// The encoded request that is sent in its place, if the switches cannot be watched.
+    enclosed: Option<BytesMut>,
 }
 
 impl PendingKeys {
@@ -114,7 +121,14 @@ impl PendingKeys {
 
 impl Request {
     fn new(keys: Vec<Bytes>, has_unseen_keys: bool, passage: Passage) -> Self {
-        Self { keys, has_unseen_keys, passage, to_watch: None }
+        Self { keys, has_unseen_keys, passage, to_watch: None, enclosed: None }
+    }
+
+    /// Returns some of the locks that it deletes without the guard, which would show their state.
+    fn deleted_locks(&self) -> Vec<Bytes> {
+        let Passage::Unguarded(codes) = &self.passage else { return Vec::new() };
+        let deletions = codes.iter().filter(|code| matches!(code.name, "del" | "unlink"));
+        deletions.take(CHECKED_DELETIONS).map(|code| Bytes::copy_from_slice(code.resource.as_bytes())).collect()
     }
 
     /// Returns the patterns whose switches would move its keys, unless one of its keys is or may be adopted or switched.
@@ -170,7 +184,7 @@ impl UpstreamRelay {
             Ok(request) if self.mode.state() == ConnectionState::Transaction => {
                 self.direct_queued(adopt, request, head, session)
             }
-            Ok(request) => self.direct_alone(adopt, request, head, session),
+            Ok(request) => self.direct_alone(adopt, request, input, head, session),
             Err(way) => way,
         };
         // Another client may have shown the switch or a script's text during the lookup, which was then not needed.
@@ -299,7 +313,14 @@ impl UpstreamRelay {
     }
 
     /// Decides the way of a request outside a transaction.
-    fn direct_alone(&mut self, adopt: &Adopt, mut request: Request, head: &Head, session: &SessionView<'_>) -> Way {
+    fn direct_alone(
+        &mut self,
+        adopt: &Adopt,
+        mut request: Request,
+        input: &[u8],
+        head: &Head,
+        session: &SessionView<'_>,
+    ) -> Way {
         match &request.passage {
             Passage::Guarded(_) => return Way::Adopted,
             // The key is watched already.
@@ -312,11 +333,17 @@ impl UpstreamRelay {
 
         let has_code = !request.passage.codes().is_empty();
         let may_relay = if !has_code && may_take_lock(head) {
-            request.to_watch = Some(patterns);
-            self.may_wrap(&request, session)
+            self.may_wrap(&request, session).map(|may_wrap| {
+                if may_wrap {
+                    request.to_watch = Some(patterns);
+                } else {
+                    request.enclosed = self.enclose(&request, &patterns, input, session.service);
+                }
+                may_wrap || request.enclosed.is_some()
+            })
         } else {
             // If the switch cannot be read, code has the guard to fall back on.
-            self.read_switches(patterns, session).map(|is_unset| is_unset.unwrap_or(!has_code))
+            self.read_switches(patterns, &request, session).map(|is_unset| is_unset.unwrap_or(!has_code))
         };
         match may_relay {
             Ok(true) => {
@@ -333,6 +360,7 @@ impl UpstreamRelay {
     pub(super) fn read_switches(
         &mut self,
         patterns: Vec<Bytes>,
+        request: &Request,
         session: &SessionView<'_>,
     ) -> Result<Option<bool>, Way> {
         // Earlier lock code may yet find that its lock has moved.
@@ -349,14 +377,18 @@ impl UpstreamRelay {
         }
 
         let missing: Vec<Bytes> = patterns.into_iter().filter(|pattern| !pending.fresh.contains(pattern)).collect();
-        if missing.is_empty() {
+        let deleted = request.deleted_locks();
+        if missing.is_empty() && deleted.is_empty() {
             return Ok(Some(true));
         }
 
         if is_settled {
             pending.fresh.extend(missing.iter().cloned());
             let switches = Arc::clone(&session.service.switches);
-            pending.lookup = Lookup::Running(tokio::spawn(switches.read_on_upstream(missing, client)));
+            pending.lookup = Lookup::Running(tokio::spawn(async move {
+                let read = Arc::clone(&switches).read_on_upstream(missing, client.clone());
+                tokio::join!(read, switches.check_expiries(&deleted, &client)).0
+            }));
         }
         Err(self.wait())
     }
@@ -374,6 +406,30 @@ impl UpstreamRelay {
         let is_plain = self.mode.state() == ConnectionState::Normal && !self.mode.has_lost_count();
         let was_refused = std::mem::take(&mut self.pending_keys().next_watch) == SwitchWatch::Refused;
         Ok(is_plain && !was_refused && !self.client_state.is_watching())
+    }
+
+    /// Returns the script call that replaces the request at the start of `input`, if there is one.
+    fn enclose(&self, request: &Request, patterns: &[Bytes], input: &[u8], service: &Service) -> Option<BytesMut> {
+        let Passage::Refused(refusal) = &request.passage else { return None };
+        let would_run = matches!(self.mode.state(), ConnectionState::Normal | ConnectionState::Muted);
+        let words = words_in(input.get(..service.limits.request_bytes).unwrap_or(input)).filter(|_| would_run)?;
+
+        let mut keys = Vec::new();
+        touches(input, words.len() as u64, |key| {
+            keys.push(Bytes::copy_from_slice(key));
+            false
+        });
+        let switches: Vec<Bytes> = patterns.iter().map(|pattern| switch_key(pattern)).collect();
+        let enclosed = enclose(&words, &keys, &switches, refusal, &service.scripts)?;
+
+        let mut encoded = BytesMut::new();
+        encode_request(&enclosed.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut encoded);
+        Some(encoded)
+    }
+
+    /// Returns what is to be sent in place of the cleared request.
+    pub(super) fn take_enclosed(&mut self) -> Option<BytesMut> {
+        self.pending.as_mut()?.cleared.as_mut()?.enclosed.take()
     }
 
     /// Answers one call of an unseen script with `NOSCRIPT`, if `adopt switch` is waiting for its text.
@@ -433,7 +489,7 @@ impl UpstreamRelay {
         self.note_caching(head, input);
 
         let cleared = self.pending.as_mut().and_then(|pending| pending.cleared.take());
-        let Some(Request { keys, has_unseen_keys, passage, to_watch }) = cleared else {
+        let Some(Request { keys, has_unseen_keys, passage, to_watch, .. }) = cleared else {
             if head.word(0) != b"multi" {
                 self.begin_entry(|| Role::Other);
             }

@@ -39,21 +39,27 @@ impl UpstreamRelay {
             .transaction_locks()
             .iter()
             .any(|code| code.name != "publish" && (request.has_unseen_keys || is_named(code)));
-        let Some(patterns) = request.unset_patterns(adopt, session.service).filter(|_| !is_held_back) else {
+        let Some(patterns) = request.unset_patterns(adopt, session.service) else {
             return self.direct_unwatched(&request, head, session);
         };
 
         // After an error, Dragonfly runs a request immediately.
-        if self.mode.is_poisoned() || self.pending_keys().has_queued_error {
-            let can_hold_back = !request.passage.codes().is_empty() && self.watched_pending().is_none();
-            return if can_hold_back { Way::Adopted } else { self.skip_doomed() };
+        let has_failed = self.mode.is_poisoned() || self.pending_keys().has_queued_error;
+        let has_code = !request.passage.codes().is_empty();
+        let is_harmless = !has_code && !may_take_lock(head);
+        if is_held_back && (has_code || !has_failed) {
+            return self.direct_unwatched(&request, head, session);
+        }
+        if has_failed {
+            if is_harmless && !is_held_back {
+                return self.queue_unchanged(request, patterns);
+            }
+            return if has_code && self.watched_pending().is_none() { Way::Adopted } else { self.skip_doomed() };
         }
 
         match self.watch_queued(session.service) {
             SwitchWatch::Absent => return Way::Step(RelayStep::Wait),
-            SwitchWatch::Refused if request.passage.codes().is_empty() && !may_take_lock(head) => {
-                return self.direct_harmless(request, patterns, head, session);
-            }
+            SwitchWatch::Refused if is_harmless => return self.direct_harmless(request, patterns, head, session),
             SwitchWatch::Refused => return self.direct_unwatched(&request, head, session),
             SwitchWatch::Active => {}
         }
@@ -78,7 +84,7 @@ impl UpstreamRelay {
             return self.direct_unwatched(&request, head, session);
         }
 
-        match self.read_switches(patterns.clone(), session) {
+        match self.read_switches(patterns.clone(), &request, session) {
             Ok(Some(false)) => self.direct_unwatched(&request, head, session),
             Ok(_) => self.queue_unchanged(request, patterns),
             Err(way) => way,

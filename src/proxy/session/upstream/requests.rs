@@ -209,7 +209,14 @@ impl UpstreamRelay {
         }
         self.track_sent(head, command);
         let begin = self.send_len;
+        let enclosed = self.take_enclosed();
         self.inspect_relayed(client, session, head, begin);
+        if let Some(enclosed) = enclosed {
+            self.internal_requests.extend_from_slice(&enclosed);
+            self.gate = RequestGate::Skipping;
+            return RelayStep::Continue;
+        }
+
         let step = self.pass_on(client, session);
         if command.left == LeftState::Nothing {
             return step;

@@ -151,7 +151,10 @@ impl UpstreamRelay {
             };
             let is_guarded = |key: &Bytes| {
                 let passage = adopt.passage(&words, service.limits.key_bytes, &service.scripts, self.database());
-                can_queue_guard(&passage) && passage.codes().iter().all(|code| code.resource.as_bytes() == key)
+                let others = touches(request, words.len() as u64, |other| other != key && adopt.matches(other));
+                others == Touch::None
+                    && can_queue_guard(&passage)
+                    && passage.codes().iter().all(|code| code.resource.as_bytes() == key)
             };
             if !is_unconcerned && !watched.take().is_some_and(is_guarded) {
                 return false;

@@ -28,26 +28,6 @@ const SCRIPTS: [&str; 9] = [
     "return redis.call('exists', unpack(KEYS))",
 ];
 
-/// The beginnings of the commands that may take a lock without the guard.
-const TAKING: [&str; 10] = ["SET", "PSETEX", "GETSET", "MSET", "INCR", "APPEND", "RENAME", "HSET", "HINCRBY", "EVAL"];
-
-/// Ends a `WATCH` before such a command outside a transaction, which the manual lists as an exception.
-fn avoid_exception<'a>(lines: Vec<&'a str>, is_watching: &mut bool) -> Vec<&'a str> {
-    let mut kept = Vec::new();
-    let mut is_queued = false;
-    for line in lines.into_iter().map(str::trim) {
-        let may_take = TAKING.iter().any(|start| line.starts_with(start));
-        if may_take && !is_queued && std::mem::take(is_watching) {
-            kept.push("UNWATCH");
-        }
-
-        is_queued |= line == "MULTI";
-        *is_watching = line.starts_with("WATCH") || (*is_watching && !matches!(line, "EXEC" | "DISCARD" | "UNWATCH"));
-        kept.push(line);
-    }
-    kept
-}
-
 /// Returns a few commands, which may be a transaction.
 fn draw(random: &mut Random, digests: &[String], is_watching: &mut bool) -> Vec<Vec<String>> {
     let forms: Vec<&str> = COMMANDS.split(';').collect();
@@ -60,7 +40,6 @@ fn draw(random: &mut Random, digests: &[String], is_watching: &mut bool) -> Vec<
         lines.insert(0, random.pick(&["WATCH K", "WATCH K", "WATCH K K", "UNWATCH", "SELECT 0", "SELECT 1"]));
     }
 
-    let lines = avoid_exception(lines, is_watching);
     let mut expand = |word: &str| match word {
         "K" => random.pick(&KEYS).to_owned(),
         // Too long for a lock, and for a request.
@@ -72,18 +51,37 @@ fn draw(random: &mut Random, digests: &[String], is_watching: &mut bool) -> Vec<
     };
     let mut commands: Vec<Vec<String>> =
         lines.iter().map(|line| line.split_whitespace().map(&mut expand).collect()).collect();
-    shorten_queued_data(&mut commands);
+    avoid_limits(&mut commands, digests, is_watching);
     commands
 }
 
-/// Keeps a transaction's other keys from outgrowing `limits.request_bytes`, which the manual lists as an exception too.
-fn shorten_queued_data(commands: &mut [Vec<String>]) {
-    let queued = commands.iter_mut().skip_while(|words| words[0] != "MULTI");
-    for words in queued.filter(|words| !words.iter().any(|word| KEYS[..3].contains(&word.as_str()))) {
-        for word in words {
-            word.truncate(1_000);
+/// Avoids the manual's exceptions: more than `limits.request_bytes` of a transaction's other keys, and such a request or an
+/// unseen script between `WATCH` and `MULTI`.
+fn avoid_limits(commands: &mut [Vec<String>], digests: &[String], is_watching: &mut bool) {
+    let mut is_queued = false;
+    for words in commands {
+        let is_enclosed = *is_watching && !is_queued;
+        let has_pending_key = words.iter().any(|word| KEYS[..3].contains(&word.as_str()));
+        for word in words.iter_mut() {
+            if is_enclosed || (is_queued && !has_pending_key) {
+                word.truncate(if is_enclosed { 5_000 } else { 1_000 });
+            }
+            if let Some(index) = digests.iter().position(|digest| digest == word).filter(|_| is_enclosed) {
+                word.clone_from(&digests[index - index % 2]);
+            }
         }
+
+        let name = words[0].as_str();
+        is_queued |= name == "MULTI";
+        *is_watching = name == "WATCH" || (*is_watching && !matches!(name, "EXEC" | "DISCARD" | "UNWATCH"));
     }
+}
+
+/// Removes the digest and the line numbers from a script's error.
+fn without_position(reply: Value) -> Value {
+    let Value::Error(text) = reply else { return reply };
+    let is_position = |word: &str| word.contains("user_script:") || word.len() >= 40;
+    Value::Error(text.split(' ').filter(|word| !is_position(word)).collect::<Vec<_>>().join(" "))
 }
 
 /// Returns each key's type, its value if it is a string, and whether it expires.
@@ -107,6 +105,9 @@ async fn compare(kind: Kind, sharing: bool, version: &str) {
 
     // The proxy never sees those with the comment.
     let mut digests = Vec::new();
+    for script in SCRIPTS {
+        proxy.command(&["SCRIPT", "LOAD", script]).await;
+    }
     for script in SCRIPTS.into_iter().flat_map(|script| [script.to_owned(), format!("{script} -- unseen")]) {
         digest(&fleet[3], &script).await;
         digests.push(digest(&fleet[4], &script).await);
@@ -120,6 +121,7 @@ async fn compare(kind: Kind, sharing: bool, version: &str) {
     let mut is_watching = [false; 2];
     for round in 1..=300 {
         let pair = random.below(2);
+        let was_watching = is_watching[pair];
         let mut commands = draw(random, &digests, &mut is_watching[pair]);
 
         // After an error in a transaction, Dragonfly runs the rest immediately. The proxy relays nothing there that could lock.
@@ -135,6 +137,11 @@ async fn compare(kind: Kind, sharing: bool, version: &str) {
                 }
                 replies.extend(client.read_replies(pipeline.len()).await);
             }
+        }
+
+        // Between WATCH and MULTI, a script may run inside another.
+        if was_watching || commands.iter().any(|words| words[0] == "WATCH") {
+            replies = replies.map(|replies| replies.into_iter().map(without_position).collect());
         }
 
         let context = format!("REDLOCK_SEED={seed}, {kind}, RESP{version}, round {round}");

@@ -14,7 +14,7 @@ const SWITCH: &str = "switch *lock:* --yes";
 #[tokio::test]
 async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is_accepted() {
     // The pattern, the cause, and the commands through the second proxy.
-    const CASES: [(&str, &str, &str); 15] = [
+    const CASES: [(&str, &str, &str); 16] = [
         ("a:*", "expiry", "SET a:1 me NX; DEL a:1"),
         ("b:*", "code", "EVAL BOTH 2 b:1 c:1; DEL b:1 c:1"),
         ("c:*", "code", ""),
@@ -24,6 +24,7 @@ async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is
         ("g:*", "databases", "SELECT 1; SET g:1 me NX PX 1"),
         ("h:*", "writes", "SET h:1 me NX EX 50; EVAL SAVE 2 h:1 state"),
         ("i:*", "expiry", "SETNX i:1 me; DEL i:1"),
+        ("several:*", "expiry", "SET several:1 me NX EX 50; SETNX several:2 me; DEL several:1 several:2"),
         ("j:*", "events", "SUBSCRIBE __keyspace@0__:j:1"),
         ("*:k", "events", "SET app:k me NX PX 1; PSUBSCRIBE __key*__:app:*"),
         ("l:*", "code", "MULTI; DEL result l:1; EXEC"),

@@ -66,6 +66,17 @@ async fn outcome(fleet: &Fleet, proxy: &Proxy, key: &str, steps: &str) -> Outcom
 }
 
 #[tokio::test]
+async fn a_failed_transaction_reports_its_later_errors_too() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let mut client = proxy.connect().await;
+    client.call(&["MULTI"]).await;
+    for _ in 0..2 {
+        assert!(client.call(&["GET", "lock:a", "surplus"]).await.is_error_with("ERR wrong number"));
+    }
+}
+
+#[tokio::test]
 async fn all_commands_on_a_held_lock_run_on_the_upstream_or_none() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     fleet[3].command(&["ACL", "SETUSER", "no-watch", "on", ">secret", "~*", "+@all", "-watch"]).await;

@@ -51,6 +51,60 @@ async fn a_request_that_the_switch_overtakes_takes_no_lock() {
 }
 
 #[tokio::test]
+async fn an_enclosed_request_that_the_switch_overtakes_takes_no_lock() {
+    const TAKE: &str = "while true do return redis.call('setnx', KEYS[1], 'me') end";
+    let requests: [&[&str]; 2] = [&["EVAL", TAKE, "1", "lock:a"], &["MSETNX", "lock:a", "me", "lock:b", "me"]];
+    let check = async |request: &[&str]| {
+        let reply = overtake(&Fleet::start(Kind::any(), 4).await, &[&["WATCH", "data"], request]).await;
+        assert!(reply.is_error_with("ERR") && format!("{reply:?}").contains("lock:a"), "{reply:?}");
+    };
+    join_all(requests.map(check)).await;
+}
+
+#[tokio::test]
+async fn a_write_leaves_its_clients_watch_in_force() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let mut client = open(&proxy, "WATCH data; INCR lock:n; MULTI; INCR lock:n").await;
+    fleet[3].command(&["SET", "data", "changed"]).await;
+    assert!(client.call(&["EXEC"]).await.is_null());
+    assert_eq!(fleet[3].command(&["GET", "lock:n"]).await, Value::bulk("1"));
+}
+
+#[tokio::test]
+async fn writes_without_replies_run_until_the_switch() {
+    const WRITES: &[u8] = b"CLIENT REPLY SKIP\r\nINCR lock:n\r\nCLIENT REPLY OFF\r\nINCR lock:n\r\n\
+        SET lock:a me NX EX 50\r\nCLIENT REPLY ON\r\n";
+    let fleet = Fleet::start(Kind::any_with(Feature::ReferenceReplies), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let mut client = proxy.connect().await;
+    client.send_raw(WRITES).await;
+    assert_eq!(client.read_reply().await, Value::ok());
+    assert_eq!(client.call(&["GETDEL", "lock:a"]).await, Value::bulk("me"));
+
+    let mut leaving = proxy.connect().await;
+    leaving.send_raw(b"CLIENT REPLY OFF\r\nINCR lock:n\r\n").await;
+    drop(leaving);
+    eventually(async || fleet[3].command(&["GET", "lock:n"]).await == Value::bulk("3"), "the last write").await;
+
+    fleet[3].command(&["SET", "redlock-proxy:switch:*lock:*", "1"]).await;
+    client.send_raw(WRITES).await;
+    assert_eq!(client.read_reply().await, Value::ok());
+    assert_eq!(fleet[3].command(&["GET", "lock:n"]).await, Value::bulk("3"));
+    assert!(!fleet[3].exists("lock:a").await);
+}
+
+#[tokio::test]
+async fn a_guarded_command_may_have_hundreds_of_arguments() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    fleet[3].command(&["HSET", "lock:a", "599", "1"]).await;
+    let fields: Vec<String> = (0..600).map(|number| number.to_string()).collect();
+    let command: Vec<&str> = ["HDEL", "lock:a"].into_iter().chain(fields.iter().map(String::as_str)).collect();
+    assert_eq!(proxy.command(&command).await, Value::Integer(1));
+}
+
+#[tokio::test]
 async fn a_transaction_that_the_switch_overtakes_takes_no_lock() {
     const TAKE: &[&str] = &["MSETNX", "lock:a", "me", "lock:b", "me"];
     let (first, second) = tokio::join!(Fleet::start(Kind::any(), 4), Fleet::start(Kind::any(), 4));
@@ -120,15 +174,25 @@ async fn a_switch_aborts_no_transaction_on_other_keys() {
 }
 
 #[tokio::test]
-async fn what_cannot_watch_the_switch_is_not_relayed() {
+async fn a_user_without_transactions_writes_until_the_switch() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(relaying(&fleet).set("adopt_pending", "watch:*,multi:*")).await;
+    for denied in ["watch", "multi"] {
+        fleet[3].command(&["ACL", "SETUSER", denied, "on", ">secret", "~*", "+@all", &format!("-{denied}")]).await;
+        let mut client = open(&proxy, &format!("AUTH {denied} secret; INCR {denied}:n")).await;
+
+        fleet[3].command(&["SET", &format!("redlock-proxy:switch:{denied}:*"), "1"]).await;
+        assert!(client.call(&["INCR", &format!("{denied}:n")]).await.is_error());
+        assert_eq!(fleet[3].command(&["GET", &format!("{denied}:n")]).await, Value::bulk("1"));
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_that_cannot_watch_the_switch_takes_no_lock() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(pending(&fleet).set("limits.request_bytes", 16_384)).await;
-    for (user, denial) in [("no-watch", "-watch"), ("no-multi", "-multi")] {
-        fleet[3].command(&["ACL", "SETUSER", user, "on", ">secret", "~*", "+@all", denial]).await;
-    }
-
     let long = format!("MULTI; SET data {}", "x".repeat(20_000));
-    for commands in ["AUTH no-watch secret", "AUTH no-multi secret", "WATCH data", "MULTI; SELECT 1", &long] {
+    for commands in ["MULTI; SELECT 1", &long] {
         let mut client = open(&proxy, commands).await;
         assert!(client.call(&["INCR", "lock:a"]).await.is_error(), "{commands:.30}");
         assert!(!client.call(&["SADD", "lock:set", "member"]).await.is_error(), "{commands:.30}");
