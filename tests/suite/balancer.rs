@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use redlock_proxy_client::Client;
 use support::programs::Listening;
-use support::{ByteClient, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, run_program};
+use support::{
+    ByteClient, Direction, Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, run_program,
+};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -98,6 +100,25 @@ impl Balanced {
         }
         !has_failed
     }
+}
+
+#[tokio::test]
+async fn the_grant_for_a_client_that_has_left_is_withdrawn() {
+    let balanced = Balanced::start().await;
+    let mut client = balanced.connect_to_first().await;
+    let proxy = &balanced.proxies[0];
+
+    balanced.routes.iter().for_each(|route| route.set(Direction::ToClient, Fault::Hold));
+    client.send(&["RLOCK", "job", "60000"]).await;
+    eventually(async || balanced.fleet.holding("job").await >= 2, "the lock to be set").await;
+    drop(client);
+
+    // HAProxy has passed the EOF on once it has answered a later request.
+    balanced.connect().await.call(&["PING"]).await;
+    balanced.routes.iter().for_each(Relay::heal);
+
+    eventually(async || proxy.counter("rlock_abandoned").await == 1, "the withdrawal").await;
+    eventually(async || balanced.fleet.holding("job").await == 0, "the lock to be free").await;
 }
 
 #[tokio::test]

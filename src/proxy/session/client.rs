@@ -34,12 +34,12 @@ pub(super) enum ClientStage {
     Broken,
 }
 
-/// The state of the one byte that tests whether a client is still there after its EOF.
+/// The state of the bytes that test whether a client is still there after its EOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Probe {
     Unsent,
-    /// This byte has been sent, and the next write must skip it.
-    Ahead(u8),
+    /// One or two bytes have been sent, and the next write must skip them.
+    Ahead(u8, Option<u8>),
     Done,
 }
 
@@ -132,13 +132,16 @@ impl ClientStream {
         self.write_with(bytes, Socket::write_and_end)
     }
 
-    /// Writes only the first of `bytes`. The next write must begin with the same byte, and counts it as written.
-    pub(super) fn write_ahead(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.probe = match bytes.first() {
-            Some(&first) if self.write(&[first])? == 1 => Probe::Ahead(first),
+    /// Writes one of at most two bytes with which the next write must begin. Returns whether the socket has accepted it.
+    pub(super) fn write_ahead(&mut self, byte: u8) -> io::Result<bool> {
+        let earlier = std::mem::replace(&mut self.probe, Probe::Done);
+        let is_written = self.write(&[byte])? == 1;
+        self.probe = match earlier {
+            Probe::Ahead(first, _) => Probe::Ahead(first, is_written.then_some(byte)),
+            _ if is_written => Probe::Ahead(byte, None),
             _ => Probe::Done,
         };
-        Ok(())
+        Ok(is_written)
     }
 
     pub(super) fn is_probed(&self) -> bool {
@@ -151,11 +154,11 @@ impl ClientStream {
         write: impl FnOnce(&mut Socket, &[u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
         let mut unsent = bytes;
-        if let Probe::Ahead(sent) = self.probe {
+        if let Probe::Ahead(first, second) = self.probe {
             self.probe = Probe::Done;
             // A grant that has expired meanwhile has become an error reply.
-            unsent =
-                bytes.strip_prefix(&[sent]).ok_or_else(|| io::Error::other("a partly written reply has changed"))?;
+            let rest = bytes.strip_prefix(&[first]).and_then(|rest| rest.strip_prefix(second.as_slice()));
+            unsent = rest.ok_or_else(|| io::Error::other("a partly written reply has changed"))?;
         }
 
         let skipped = bytes.len() - unsent.len();

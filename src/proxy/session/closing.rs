@@ -80,19 +80,30 @@ impl Session {
         Some(PROBE_TIMEOUT.min(validity / PROBE_VALIDITY_FRACTION))
     }
 
-    /// Writes the first byte of the pending replies, and waits for a reset, which makes the next write fail.
+    /// Writes the first bytes of the pending replies one by one, and waits for a reset, which makes the next write fail. HAProxy
+    /// passes a client's reset on only at the second byte.
     pub(super) async fn probe(&mut self, time: Duration) {
         let now = self.service.clock.now();
         if let Some(stale) = self.replies.take_stale(now) {
             return self.refresh.start(stale, Arc::clone(&self.service));
         }
 
-        let written = self.client.write_ahead(self.replies.fill(now));
+        let bytes = match *self.replies.fill(now) {
+            // Longer numbers may count down, and a reply must stay incomplete.
+            [first, second, third, ..] if first != b':' || third == b'\r' => vec![first, second],
+            [first, ..] => vec![first],
+            [] => return,
+        };
         // The grants are encoded again after the wait, with the validity that remains then.
         self.replies.wrote(0, drop);
-        match written {
-            Ok(()) => drop(timeout(time, self.client.socket.ready(Interest::ERROR)).await),
-            Err(error) => self.lose(&error),
+
+        let share = if bytes.len() == 1 { time } else { time / 2 };
+        for byte in bytes {
+            match self.client.write_ahead(byte) {
+                Ok(true) if timeout(share, self.client.socket.ready(Interest::ERROR)).await.is_err() => {}
+                Ok(_) => return,
+                Err(error) => return self.lose(&error),
+            }
         }
     }
 
