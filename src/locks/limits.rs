@@ -60,7 +60,7 @@ pub const REPAIR_DELAY: Duration = Duration::from_millis(100);
 pub const EARLY_RESCUE_DELAY: Duration = Duration::from_millis(190);
 /// For how long after a grant a repair waits for another holder's record to go away.
 pub const REPAIR_RETRY_TIME: Duration = Duration::from_secs(1);
-/// By how much a tombstone outlasts its grant's records, which a slow write may yet prolong.
+/// By how much a tombstone outlasts its grant's records, which a slow write may yet prolong. A delayed `SET` is awaited for as long.
 pub const TOMBSTONE_MARGIN: Duration = Duration::from_millis(ADOPTED_MARGIN_MAX_MS).saturating_add(ROUND_MAX_DURATION);
 /// The interval at which the tombstones of complete releases are deleted, in microseconds.
 pub const TOMBSTONE_COLLECTION_MICROS: u64 = 50_000;

@@ -789,7 +789,7 @@ impl<'a> Execution<'a> {
         let token = Token::of_record(token).map_err(CommandError::from)?;
         coordinator.break_lease(resource, &token, "its key was deleted");
         let started = coordinator.clock.now();
-        let (verdict, round) = coordinator.release_round(resource, &token).await;
+        let (verdict, round) = coordinator.first_release_round(resource, &token, token.is_of_session()).await;
         coordinator.note_release(resource, token.as_bytes(), started, verdict, Releaser::Other(self.client));
         match verdict {
             ReleaseVerdict::Released => Ok(coordinator.make_final(resource, &token, started).await.map(|()| true)?),

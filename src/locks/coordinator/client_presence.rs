@@ -56,15 +56,12 @@ pub struct ClientPresence {
     pub(super) pipeline: Pipeline,
 }
 
-/// What a command on an adopted lock knows about the other commands of its connection. Times are in microseconds.
+/// What a command on an adopted lock knows about the other commands of its connection.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
     pub(super) has_backlog: AtomicBool,
     /// A hash of the last acquisition that failed in an outage.
     pub(super) failed_take: AtomicU64,
-    /// When the last command to end was read, and when it ended.
-    pub(super) read_at: AtomicU64,
-    pub(super) ended_at: AtomicU64,
 }
 
 impl ClientPresence {

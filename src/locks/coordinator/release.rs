@@ -62,7 +62,9 @@ impl Coordinator {
         token: Token,
     ) -> Released {
         let lease = self.lease_for(caller.as_deref(), &resource, &token);
-        let renewed_elsewhere = (lease.is_none() && token.is_of_session()).then(|| resource.clone());
+        // The granter of a lock that was resumed here may still renew it too.
+        let is_from_elsewhere = lease.as_ref().is_none_or(|lease| lease.granted_at().is_none());
+        let renewed_elsewhere = (is_from_elsewhere && token.is_of_session()).then(|| resource.clone());
         if let Some(lease) = lease
             // End the lease before submitting anything, so that no renewal is queued after the release.
             && !self.end_lease(&lease)
@@ -118,18 +120,7 @@ impl Coordinator {
         by: Releaser<'_>,
     ) -> Released {
         let started = self.clock.now();
-        let is_own_grant = self.is_own_grant(&resource, &token);
-        // That proxy's next renewal would rescue a record that this release has missed.
-        let tombstone = is_renewed_elsewhere.then(|| self.tombstone_ttl(None));
-        let delete = Delete { tombstone, ..self.requested_delete(&resource, &token) };
-
-        let (verdict, round) = self.delete_round(&delete).await;
-        if is_renewed_elsewhere {
-            self.finish_deletes(delete, Arc::clone(&round), ReleaseTally::answered);
-        } else if !is_own_grant && verdict != ReleaseVerdict::NotHeld {
-            self.delete_overtaken(delete, Arc::clone(&round));
-        }
-
+        let (verdict, round) = self.first_release_round(&resource, &token, is_renewed_elsewhere).await;
         if verdict == ReleaseVerdict::NoQuorum {
             let released = Box::pin(self.settle_release(&resource, &token, round)).await;
             self.note_release(&resource, token.as_bytes(), started, released.verdict(), by);
@@ -141,6 +132,27 @@ impl Coordinator {
             return Released::NotHeld;
         }
         self.make_final(&resource, &token, started).await.into()
+    }
+
+    /// Sends a release's deletes, which continue in the background, and waits for their verdict.
+    pub(super) async fn first_release_round(
+        self: &Arc<Self>,
+        resource: &Resource,
+        token: &Token,
+        is_renewed_elsewhere: bool,
+    ) -> (ReleaseVerdict, Arc<SingleRound<ReleaseTally>>) {
+        let is_own_grant = self.is_own_grant(resource, token);
+        // That proxy's next renewal would rescue a record that this release has missed.
+        let tombstone = is_renewed_elsewhere.then(|| self.tombstone_ttl(None));
+        let delete = Delete { tombstone, ..self.requested_delete(resource, token) };
+
+        let (verdict, round) = self.delete_round(&delete).await;
+        if is_renewed_elsewhere {
+            self.finish_deletes(delete, Arc::clone(&round), ReleaseTally::answered, None);
+        } else if !is_own_grant && verdict != ReleaseVerdict::NotHeld {
+            self.delete_overtaken(delete, Arc::clone(&round));
+        }
+        (verdict, round)
     }
 
     /// Continues a release whose first `round` has no verdict.

@@ -11,9 +11,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Coordinator;
+use super::acquire::round::AcquireRound;
 use super::deletes::{Delete, WakeWaiters};
 use crate::limits::{REPAIR_DELAY, TOMBSTONE_COLLECTION_MICROS, TOMBSTONE_MARGIN};
-use crate::lock::{NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVote, Resource, SafetyBounds, Token, Ttl};
+use crate::lock::{
+    AcquireVote, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVote, Resource, SafetyBounds, Token, Ttl,
+};
 use crate::primary::operation::{Tombstone, TombstoneStep, TombstoneVote};
 use crate::primary::{Count, SingleRound};
 
@@ -65,12 +68,13 @@ impl Coordinator {
     }
 
     /// Completes a release in the background: sends `delete` to the members that have not `confirmed` the one of `round`,
-    /// and then collects the tombstones.
+    /// and then collects the tombstones. `take` is the round that granted the lock, if this proxy still has it.
     pub(super) fn finish_deletes<C: Count + Borrow<ReleaseTally>>(
         self: &Arc<Self>,
         delete: Delete,
         round: Arc<SingleRound<C>>,
         confirmed: fn(&ReleaseTally) -> NodeSet,
+        take: Option<Arc<AcquireRound>>,
     ) {
         let coordinator = Arc::clone(self);
         tokio::spawn(self.clock.host(async move {
@@ -87,7 +91,15 @@ impl Coordinator {
                 confirmed = confirmed.union(follow_up.with(ReleaseTally::answered));
             }
 
-            let repeated = coordinator.repeat_delete(confirmed.without(deleted), &delete).await;
+            let lacking = confirmed.without(deleted);
+            let mut repeated = coordinator.repeat_delete(lacking, &delete).await;
+
+            // A cut link may still deliver the grant's own SET, whose record only the tombstones would expose.
+            let may_arrive = |node| take.as_ref().is_none_or(|take| is_in_doubt(take, node));
+            if deleted.union(repeated) == members && lacking.iter().any(may_arrive) {
+                sleep(TOMBSTONE_MARGIN).await;
+                repeated = coordinator.repeat_delete(lacking, &delete).await;
+            }
             if deleted.union(repeated) == members {
                 coordinator.collect_tombstones(&delete, round.quorum).await;
             }
@@ -109,4 +121,8 @@ impl Coordinator {
             node.submit(delete.into(), SafetyBounds::ROUND);
         }
     }
+}
+
+fn is_in_doubt(take: &AcquireRound, node: NodeId) -> bool {
+    matches!(take.vote(node), None | Some(AcquireVote::Silent))
 }

@@ -231,6 +231,78 @@ async fn a_delayed_take_that_renews_shortens_no_later_grant() {
 }
 
 #[tokio::test]
+async fn a_delayed_take_that_renews_prolongs_a_later_grant() {
+    const TAKE: &str =
+        "local took = redis.call('setnx', KEYS[1], 'me') redis.call('pexpire', KEYS[1], 50000) return took";
+    let stage = Stage::start().await;
+    let key = lock();
+    let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
+    client.send(&["EVAL", TAKE, "1", &key]).await;
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    assert_eq!(stage.other.command(&["SET", &key, "you", "NX", "PX", "20000"]).await, Value::ok());
+    stage.fleet[3].command(&["LPUSH", "jobs", "one"]).await;
+    assert_eq!(client.read_replies(2).await[1], Value::Integer(0));
+    assert!(stage.other.command(&["PTTL", &key]).await.integer() > 21_000);
+}
+
+#[tokio::test]
+async fn a_delayed_release_spares_a_later_grant_whose_granter_has_gone() {
+    let stage = Stage::start().await;
+    let key = stage.taken(&stage.proxy).await;
+    let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
+    client.send(&["EVAL", RELEASE, "1", &key, "me"]).await;
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    join_all((0..3).map(async |primary| stage.fleet[primary].command(&["DEL", &key]).await)).await;
+    assert_eq!(take(&stage.other, &key, "me").await, Value::ok());
+    assert_eq!(stage.proxy.command(&["PEXPIRE", &key, "50000"]).await, Value::Integer(1));
+    stage.other.kill();
+
+    stage.fleet[3].command(&["LPUSH", "jobs", "one"]).await;
+    assert!(client.read_replies(2).await[1].is_error_with("TRYAGAIN"));
+    assert!(take(&stage.proxy, &key, "third").await.is_null());
+}
+
+#[tokio::test]
+async fn a_release_behind_a_full_window_of_a_frozen_proxy_spares_a_later_grant() {
+    let stage = Stage::start().await;
+    let key = stage.taken(&stage.proxy).await;
+    let mut client = stage.proxy.connect().await;
+    client.call(&["GET", "page"]).await;
+
+    // The system accepts this much for a socket that nobody reads, but delivers only a part.
+    stage.proxy.pause();
+    for command in [&["GET", &lock()][..], &["SET", "page", &"x".repeat(300_000)], &["DEL", &key]] {
+        client.send(command).await;
+    }
+    assert!(client.is_quiet_for(STALL).await);
+    join_all((0..3).map(async |primary| stage.fleet[primary].command(&["DEL", &key]).await)).await;
+    assert_eq!(take(&stage.other, &key, "you").await, Value::ok());
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    stage.proxy.resume();
+    assert!(client.read_replies(3).await[2].is_error_with("TRYAGAIN"));
+    assert!(take(&stage.other, &key, "third").await.is_null());
+}
+
+#[tokio::test]
+async fn a_set_that_follows_its_release_is_not_taken_for_a_holder() {
+    let mut stage = Stage::start().await;
+    let key = lock();
+    stage.relays[1].set(Direction::ToServer, Fault::Hold);
+    assert_eq!(take(&stage.proxy, &key, "me").await, Value::ok());
+    assert_eq!(release(&stage.other, &key, "me").await, Value::Integer(1));
+
+    // Longer than the usual wait for a write in flight.
+    assert!(stage.other.connect().await.is_quiet_for(STALL / 2).await);
+    stage.relays[1].heal();
+    eventually(async || stage.fleet[1].exists(&key).await, "the delayed SET").await;
+    stage.fleet[0].pause();
+    assert!(stage.other.command(&["GET", &key]).await.is_null());
+}
+
+#[tokio::test]
 async fn a_release_that_waits_survives_a_renewal_and_its_granters_exit() {
     let stage = Stage::start().await;
     let keys = [stage.taken(&stage.proxy).await, stage.taken(&stage.other).await, stage.taken(&stage.other).await];

@@ -7,8 +7,10 @@ use std::convert::identity;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::last_write::WriteRound;
 use super::patience::Answers;
 use super::proposal::{Proposed, is_split};
+use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::deletes::Delete;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::tombstones::Confirmations;
@@ -23,6 +25,8 @@ pub(super) struct Ending<'a> {
     /// For how long the records keep the release's promises.
     left: Duration,
     tombstone: Ttl,
+    /// The round in which this proxy took the grant, if that is its last write.
+    take: Option<Arc<AcquireRound>>,
 }
 
 impl Coordinator {
@@ -36,7 +40,12 @@ impl Coordinator {
         is_first_ballot: bool,
     ) -> Ending<'a> {
         let tombstone = self.tombstone_ttl(left.filter(|_| is_first_ballot));
-        Ending { resource, latest, left: left.unwrap_or(self.longest()), tombstone }
+        let last_write = self.adopted.last_writes.find(resource, self.clock.now());
+        let take = last_write.filter(|last| last.record.grant() == latest.grant()).and_then(|last| match last.round {
+            WriteRound::Take(round) => Some(round),
+            WriteRound::Accept(_) => None,
+        });
+        Ending { resource, latest, left: left.unwrap_or(self.longest()), tombstone, take }
     }
 
     /// Runs Paxos phase 2 for a release in one round trip instead of two: a primary accepts it by deleting its record, if
@@ -59,7 +68,7 @@ impl Coordinator {
 
         if verdict == ReleaseVerdict::Released {
             // The others may have missed the promise.
-            self.finish_deletes(self.last_delete(ending), round, ReleaseTally::deleted);
+            self.finish_deletes(self.last_delete(ending), round, ReleaseTally::deleted, ending.take.clone());
             return Proposed::Chosen(None);
         }
 
@@ -83,7 +92,7 @@ impl Coordinator {
         let mut backoff = MembershipBackoff::default();
         loop {
             let round = self.submit_ending(ending);
-            match self.await_ending(round, self.last_delete(ending)).await {
+            match self.await_ending(round, self.last_delete(ending), ending.take.clone()).await {
                 Err(reason) if reason.is_transient() && backoff.pause().await => {}
                 ended => return ended,
             }
@@ -95,8 +104,8 @@ impl Coordinator {
     pub(super) fn end_in_background(self: &Arc<Self>, ending: &Ending<'_>) {
         let coordinator = Arc::clone(self);
         let round = self.submit_ending(ending);
-        let last = self.last_delete(ending);
-        tokio::spawn(self.clock.host(async move { drop(coordinator.await_ending(round, last).await) }));
+        let (last, take) = (self.last_delete(ending), ending.take.clone());
+        tokio::spawn(self.clock.host(async move { drop(coordinator.await_ending(round, last, take).await) }));
     }
 
     fn submit_ending(&self, ending: &Ending<'_>) -> Arc<SingleRound<Confirmations>> {
@@ -109,13 +118,14 @@ impl Coordinator {
         self: &Arc<Self>,
         round: Arc<SingleRound<Confirmations>>,
         last: Delete,
+        take: Option<Arc<AcquireRound>>,
     ) -> Result<(), NoQuorum> {
         self.await_verdict(&round, None).await;
         if round.with(Answers::answered).len() < round.quorum.needed() {
             return Err(self.explain_round(&round));
         }
 
-        self.finish_deletes(last, round, ReleaseTally::answered);
+        self.finish_deletes(last, round, ReleaseTally::answered, take);
         Ok(())
     }
 

@@ -7,7 +7,6 @@
 use std::pin::pin;
 use std::ptr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,7 +83,7 @@ impl Coordinator {
     ) -> (Patience, Option<LastWrite>) {
         let began = self.clock.now();
         let read_at = code.arrived.unwrap_or(began);
-        let arrived = self.earliest_arrival(client, read_at, began);
+        let arrived = self.stalls.arrival(read_at, began).unwrap_or(read_at);
 
         let mut precedence = Precedence::new(arrived, self.prompt_time());
         let is_abandoned = arrived < read_at && client.has_left_by_now().await;
@@ -103,16 +102,6 @@ impl Coordinator {
         }
         let ttl = last_write.as_ref().map(|last| last.window.ttl.as_duration());
         (Patience { began, has_read: false, has_waited: false, precedence, first_held: None, ttl }, last_write)
-    }
-
-    /// A request that is read just after a stall of this process may be as old as the stall.
-    fn earliest_arrival(&self, client: &ClientPresence, read_at: Moment, now: Moment) -> Moment {
-        let Some(before_stall) = self.stalls.arrival(read_at, now) else { return read_at };
-
-        // The session kept reading during its previous command, so a request that it has read since is newer than that.
-        let [previous, ended] = [&client.pipeline.read_at, &client.pipeline.ended_at]
-            .map(|time| Moment::from_micros(time.load(Ordering::Relaxed)));
-        if ended < read_at { before_stall.max(previous) } else { before_stall }
     }
 
     /// Returns how long a command is retried because of its rivals.
@@ -204,10 +193,6 @@ impl Execution<'_> {
 
     /// Records what the connection's later commands need to know of this one.
     pub(super) fn note_end(&self, served: &Result<Served, Unserved>, client: &Arc<ClientPresence>) {
-        let read_at = self.code.arrived.unwrap_or(self.patience.began);
-        client.pipeline.read_at.store(read_at.as_micros(), Ordering::Relaxed);
-        client.pipeline.ended_at.store(self.coordinator.clock.now().as_micros(), Ordering::Relaxed);
-
         match served {
             Ok(Served { lock: Some(lock), .. }) => {
                 if let Some(record) = AdoptedRecord::of_token(lock.record()) {
@@ -327,7 +312,10 @@ impl Execution<'_> {
         if answer == Some(true) || record.version() == 0 || precedence.is_answered() {
             return answer;
         }
-        coordinator.is_older(lock, Subject::Grant, precedence, brief).await
+
+        // The granter may have forgotten it. Only a prompt reply then outweighs a version that is known to be newer.
+        let was_shown = precedence.records().any(|shown| shown.grant() == record.grant());
+        coordinator.is_older(lock, Subject::Grant, precedence, brief).await.or(answer.filter(|_| !was_shown))
     }
 
     fn intent(&self, record: &AdoptedRecord, change: &KeyChange) -> Intent {

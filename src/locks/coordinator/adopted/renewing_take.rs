@@ -1,8 +1,8 @@
-//! Serves a *renewing take*: a transaction such as `SETNX` and `EXPIRE`, which renews the grant that refuses it.
+//! Serves a *renewing take*: a transaction or a script such as `SETNX` and `EXPIRE`, which renews the grant that refuses it.
 //!
 //! Each needs a ballot, so a few pollers would keep the holder from releasing its lock. Such a take therefore first leaves
-//! the record alone for some round trips. If another client sets the same ttl meanwhile, it takes effect just after that
-//! write, and has nothing left to change.
+//! the record alone for some round trips. If another client writes it meanwhile, and it lasts for the take's ttl, the take
+//! has nothing left to change.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const QUIET_ROUND_TRIPS: u32 = 3;
 
 impl Execution<'_> {
     pub(super) fn is_renewing_take(&self, on_held: &Evaluated) -> bool {
-        let [refusal @ (Reply::Integer(0) | Reply::Null), _, ..] = &on_held.replies[..] else { return false };
+        let [refusal @ (Reply::Integer(0) | Reply::Null), ..] = &on_held.replies[..] else { return false };
         let is_blind_renewal =
             matches!(on_held.change, KeyChange::Renew(_)) && on_held.consulted <= Consulted::Existence;
         let succeeds = |on_free: Evaluated| {
@@ -42,7 +42,7 @@ impl Execution<'_> {
         let was_written = self.patience.first_held.as_ref().is_some_and(|first| {
             first.grant() != latest.grant() || first.version() < latest.version() && state.is_chosen()
         });
-        if was_written && self.has_same_ttl(evaluated, state, (self.patience.began, read_at)) {
+        if was_written && self.lasts_for_ttl(evaluated, state, (self.patience.began, read_at)) {
             return Some(Ok(unchanged(evaluated.clone())));
         }
 
@@ -60,21 +60,23 @@ impl Execution<'_> {
         if self.is_meant_for(latest, &evaluated.change).await {
             return None;
         }
-        // The grant itself was written after the arrival.
+
+        // The grant may be newer than the take, which must not shorten it.
         let arrived = self.code.arrived.unwrap_or(self.patience.began);
-        let is_done = self.has_same_ttl(evaluated, state, (arrived, read_at));
-        Some(if is_done { Ok(unchanged(evaluated.clone())) } else { Err(OUTDATED) })
+        if self.lasts_for_ttl(evaluated, state, (arrived, read_at)) {
+            return Some(Ok(unchanged(evaluated.clone())));
+        }
+        if self.client.has_left() {
+            return Some(Err(OUTDATED));
+        }
+        self.patience.precedence.note_older(latest.clone());
+        None
     }
 
-    /// Whether the grant expires as if the renewal had run at some time between `since` and the read.
-    fn has_same_ttl(&self, evaluated: &Evaluated, state: &GrantState, (since, read_at): (Moment, Moment)) -> bool {
+    /// Whether the grant lasts at least as long as if the renewal had run at `since`.
+    fn lasts_for_ttl(&self, evaluated: &Evaluated, state: &GrantState, (since, read_at): (Moment, Moment)) -> bool {
         let (KeyChange::Renew(asked_ms), Some(kept)) = (&evaluated.change, state.kept_for()) else { return false };
-        let asked = Duration::from_millis(*asked_ms);
         let left = kept.saturating_sub(self.coordinator.rules.drift.during(kept));
-        let elapsed = read_at.since(since);
-
-        // A slow write gives its records four times its duration to spare.
-        let spare = Duration::from_millis(self.coordinator.margin_ms()) + 4 * elapsed;
-        asked <= left + elapsed && left <= asked + spare
+        Duration::from_millis(*asked_ms) <= left + read_at.since(since)
     }
 }
