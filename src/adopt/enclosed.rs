@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use redlock_resp::{CommandError, parse_integer};
 
-use crate::pending::{SwitchKeys, flags_line, function_of};
+use crate::pending::{DRAGONFLY_FLAGS, SwitchKeys, flags_line, function_of};
 use crate::{ScriptDigest, ScriptTexts};
 
 /// Lua passes no more to a function.
@@ -23,8 +23,7 @@ pub fn enclose(
 ) -> Option<Vec<Bytes>> {
     let name = words.first().filter(|_| words.len() <= WORDS)?.to_ascii_lowercase();
     let text = match &name[..] {
-        b"eval" => Some(words.get(1)?.clone()),
-        b"evalsha" | b"evalsha_ro" => Some(texts.text(ScriptDigest::parse(words.get(1)?)?)?.ok()?),
+        b"eval" | b"evalsha" | b"evalsha_ro" => Some(text_of(words, texts)?),
         b"fcall" => return None,
         _ => None,
     };
@@ -47,4 +46,17 @@ pub fn enclose(
     let name = if name == b"evalsha_ro" { "EVAL_RO" } else { "EVAL" };
     let head = [name.into(), script.into(), (count + switches.len()).to_string().into()];
     Some([&head, keys, switches, arguments, &[refusal.to_string().into()]].concat())
+}
+
+/// Whether `words` call a script with Dragonfly's flags, which that server may refuse in a transaction.
+pub fn has_dragonfly_flags(words: &[Bytes], texts: &ScriptTexts) -> bool {
+    text_of(words, texts).is_some_and(|text| text.trim_ascii_start().starts_with(DRAGONFLY_FLAGS.as_bytes()))
+}
+
+fn text_of(words: &[Bytes], texts: &ScriptTexts) -> Option<Bytes> {
+    let [name, script, ..] = words else { return None };
+    if name.eq_ignore_ascii_case(b"eval") {
+        return Some(script.clone());
+    }
+    texts.text(ScriptDigest::parse(script)?)?.ok()
 }

@@ -38,7 +38,7 @@ use redlock_core::lock::{FenceNumber, Moment, Resource};
 use redlock_resp::{CommandError, NextWord, Reply, Words, glob, parse_integer as integer, printable};
 
 pub use self::deferred::{DeferredWrite, is_publish};
-pub use self::enclosed::enclose;
+pub use self::enclosed::{enclose, has_dragonfly_flags};
 pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};

@@ -15,7 +15,7 @@ use crate::{Adopt, Form, Instruction, LockCode, ScriptDigest, glob_matches};
 /// A switch key is this, followed by its pattern.
 pub const SWITCH_PREFIX: &[u8] = b"redlock-proxy:switch:";
 
-const DRAGONFLY_FLAGS: &str = "--!df flags=";
+pub(crate) const DRAGONFLY_FLAGS: &str = "--!df flags=";
 const UNDECLARED_KEYS: &str = "allow-undeclared-keys";
 const GUARD: &str = include_str!("pending.lua");
 

@@ -20,7 +20,7 @@ use super::switch_watch::{SwitchWatch, Wrapped, may_take_lock, no_script};
 use super::{RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::CommandError;
 use crate::command::adopt::{
-    Adopt, Cause, LockCode, Passage, ScriptDigest, Touch, enclose, shown, switch_key, touches,
+    Adopt, Cause, LockCode, Passage, ScriptDigest, Touch, enclose, has_dragonfly_flags, shown, switch_key, touches,
 };
 use crate::lock::Moment;
 use crate::protocol::{Head, NextWord, Words, encode_request};
@@ -298,7 +298,7 @@ impl UpstreamRelay {
     }
 
     /// Fails if adoption would refuse valid lock code because of its user or its connection's state.
-    fn check_context(&self, passage: &Passage, session: &SessionView<'_>) -> Result<(), CommandError> {
+    pub(super) fn check_context(&self, passage: &Passage, session: &SessionView<'_>) -> Result<(), CommandError> {
         let codes = passage.codes();
         let Some(first) = codes.first() else { return Ok(()) };
         session.connection.authorize(|rights| rights.check_adopted(codes))?;
@@ -334,10 +334,13 @@ impl UpstreamRelay {
         let has_code = !request.passage.codes().is_empty();
         let may_relay = if !has_code && may_take_lock(head) {
             self.may_wrap(&request, session).map(|may_wrap| {
-                if may_wrap {
-                    request.to_watch = Some(patterns);
-                } else {
+                let is_flagged = head.word(0).starts_with(b"eval")
+                    && words_in(input).is_some_and(|words| has_dragonfly_flags(&words, &session.service.scripts));
+                if !may_wrap || is_flagged {
                     request.enclosed = self.enclose(&request, &patterns, input, session.service);
+                }
+                if may_wrap && request.enclosed.is_none() {
+                    request.to_watch = Some(patterns);
                 }
                 may_wrap || request.enclosed.is_some()
             })
@@ -409,7 +412,7 @@ impl UpstreamRelay {
     }
 
     /// Returns the script call that replaces the request at the start of `input`, if there is one.
-    fn enclose(&self, request: &Request, patterns: &[Bytes], input: &[u8], service: &Service) -> Option<BytesMut> {
+    fn enclose(&mut self, request: &Request, patterns: &[Bytes], input: &[u8], service: &Service) -> Option<BytesMut> {
         let Passage::Refused(refusal) = &request.passage else { return None };
         let would_run = matches!(self.mode.state(), ConnectionState::Normal | ConnectionState::Muted);
         let words = words_in(input.get(..service.limits.request_bytes).unwrap_or(input)).filter(|_| would_run)?;
@@ -421,6 +424,12 @@ impl UpstreamRelay {
         });
         let switches: Vec<Bytes> = patterns.iter().map(|pattern| switch_key(pattern)).collect();
         let enclosed = enclose(&words, &keys, &switches, refusal, &service.scripts)?;
+        if let [name, text, ..] = &words[..]
+            && name.eq_ignore_ascii_case(b"eval")
+            && self.mode.state() == ConnectionState::Normal
+        {
+            self.load_script(text, service);
+        }
 
         let mut encoded = BytesMut::new();
         encode_request(&enclosed.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut encoded);

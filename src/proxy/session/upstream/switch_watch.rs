@@ -118,7 +118,7 @@ impl UpstreamRelay {
             return None;
         }
         let patterns = session.service.switches.unset();
-        if patterns.is_empty() || self.needs_no_watch(adopt, input, session.service) {
+        if patterns.is_empty() || self.needs_no_watch(adopt, input, session) {
             return None;
         }
 
@@ -134,7 +134,8 @@ impl UpstreamRelay {
     }
 
     /// Whether `input` has a whole transaction that has no request on pending keys, or one guarded command on its watched lock.
-    fn needs_no_watch(&self, adopt: &Adopt, mut input: &[u8], service: &Service) -> bool {
+    fn needs_no_watch(&self, adopt: &Adopt, mut input: &[u8], session: &SessionView<'_>) -> bool {
+        let service = session.service;
         let mut delimiter = RequestDelimiter::new(service.limits.request_bytes);
         let mut watched = self.watched_pending();
         while let Advance::Ended(length) = delimiter.advance(input) {
@@ -154,6 +155,7 @@ impl UpstreamRelay {
                 let others = touches(request, words.len() as u64, |other| other != key && adopt.matches(other));
                 others == Touch::None
                     && can_queue_guard(&passage)
+                    && self.check_context(&passage, session).is_ok()
                     && passage.codes().iter().all(|code| code.resource.as_bytes() == key)
             };
             if !is_unconcerned && !watched.take().is_some_and(is_guarded) {

@@ -72,6 +72,18 @@ async fn a_write_leaves_its_clients_watch_in_force() {
 }
 
 #[tokio::test]
+async fn a_script_with_dragonflys_flags_runs_and_is_loaded() {
+    const COUNT: &str = "--!df flags=allow-undeclared-keys\nwhile true do return redis.call('incr', 'count') end";
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let digest = digest(&fleet[0], COUNT).await;
+
+    let mut client = proxy.connect().await;
+    assert_eq!(client.call(&["EVAL", COUNT, "1", "lock:a"]).await, Value::Integer(1));
+    assert_eq!(client.call(&["EVALSHA", &digest, "1", "data"]).await, Value::Integer(2));
+}
+
+#[tokio::test]
 async fn writes_without_replies_run_until_the_switch() {
     const WRITES: &[u8] = b"CLIENT REPLY SKIP\r\nINCR lock:n\r\nCLIENT REPLY OFF\r\nINCR lock:n\r\n\
         SET lock:a me NX EX 50\r\nCLIENT REPLY ON\r\n";
@@ -342,6 +354,11 @@ async fn the_right_to_lock_is_needed_only_after_the_switch() {
     for pattern in ["*lock:*", "scripted:*"] {
         assert!(adopt(&proxy, &format!("switch {pattern} --yes"), 1).await.contains("--accept rights"), "{pattern}");
     }
+
+    // As redis-py sends a release.
+    let mut client = open(&proxy, "SET lock:a me NX EX 50; WATCH lock:a").await;
+    client.send_raw(b"MULTI\r\nDEL lock:a\r\nEXEC\r\n").await;
+    assert_eq!(client.read_replies(3).await[2], Value::Array(vec![Value::Integer(1)]));
 
     run(&proxy, "RLOCKS ADOPTION *lock:* SWITCH").await;
     assert!(take(&proxy, "lock:a", "me").await.is_error_with("NOPERM"));
