@@ -260,7 +260,7 @@ impl Session {
                 let now = self.service.clock.now();
                 self.client.note_read(count, now);
                 self.touch();
-                self.presence.note_input(now);
+                self.presence.note_input(count, now);
                 self.locks.record_activity();
                 if let Some(relay) = &mut self.relay {
                     relay.clear_connect_error();

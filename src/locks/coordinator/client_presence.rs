@@ -56,12 +56,20 @@ pub struct ClientPresence {
     pub(super) pipeline: Pipeline,
 }
 
-/// What a command on an adopted lock knows about the other commands of its connection.
+/// A full receive window yields reads of at least this size.
+const BULK_READ_BYTES: usize = 2_048;
+
+/// What a command on an adopted lock knows about the other commands of its connection. Times are in microseconds.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
     pub(super) has_backlog: AtomicBool,
     /// A hash of the last acquisition that failed in an outage.
     pub(super) failed_take: AtomicU64,
+    /// When the last command to end was read, and when it ended.
+    pub(super) read_at: AtomicU64,
+    pub(super) ended_at: AtomicU64,
+    /// The time of the last read of [`BULK_READ_BYTES`].
+    pub(super) bulk_read_at: AtomicU64,
 }
 
 impl ClientPresence {
@@ -78,8 +86,11 @@ impl ClientPresence {
         self.pipeline.has_backlog.store(has_backlog, Ordering::Relaxed);
     }
 
-    pub fn note_input(&self, now: Moment) {
+    pub fn note_input(&self, bytes: usize, now: Moment) {
         self.last_input.store(now.as_micros(), Ordering::Relaxed);
+        if bytes >= BULK_READ_BYTES {
+            self.pipeline.bulk_read_at.store(now.as_micros(), Ordering::Relaxed);
+        }
     }
 
     /// Returns the time by which all the client's commands so far had arrived, even those that wait behind others.

@@ -265,6 +265,48 @@ async fn a_delayed_release_spares_a_later_grant_whose_granter_has_gone() {
 }
 
 #[tokio::test]
+async fn a_renewer_vouches_for_a_grant_whose_granter_has_gone() {
+    let stage = Stage::start().await;
+    let options = ProxyOptions::new(&stage.fleet.addresses()[..3]).set("upstream", stage.fleet[3].address());
+    let granter = start(options.set("adopt", "lock:*")).await;
+    let keys = [stage.taken(&granter).await, stage.taken(&granter).await];
+    granter.kill();
+    let renew = async || {
+        for (key, proxy) in keys.iter().zip([&stage.proxy, &stage.other]) {
+            assert_eq!(proxy.command(&["PEXPIRE", key, "50000"]).await, Value::Integer(1));
+        }
+    };
+    renew().await;
+
+    let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
+    for key in &keys {
+        client.send(&["EVAL", RELEASE, "1", key, "me"]).await;
+    }
+    assert!(client.is_quiet_for(STALL / 2).await);
+    renew().await;
+
+    stage.fleet[3].command(&["LPUSH", "jobs", "one"]).await;
+    assert_eq!(client.read_replies(3).await[1..], [Value::Integer(1), Value::Integer(1)]);
+}
+
+#[tokio::test]
+async fn a_release_that_follows_a_reply_after_a_freeze_is_in_time() {
+    let stage = Stage::start().await;
+    let mut client = stage.proxy.connect().await;
+    client.call(&["GET", "page"]).await;
+
+    stage.proxy.pause();
+    assert!(client.is_quiet_for(STALL / 3).await);
+    let key = stage.taken(&stage.other).await;
+    client.send(&["GET", &key]).await;
+    assert!(client.is_quiet_for(STALL / 6).await);
+    stage.proxy.resume();
+
+    assert_eq!(client.read_reply().await, Value::bulk("me"));
+    assert_eq!(client.call(&["DEL", &key]).await, Value::Integer(1));
+}
+
+#[tokio::test]
 async fn a_release_behind_a_full_window_of_a_frozen_proxy_spares_a_later_grant() {
     let stage = Stage::start().await;
     let key = stage.taken(&stage.proxy).await;

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `age? <ID> <time> <hash> <lock>` | Asks who wrote the version or the grant with this hash. The time is the asker's |
 //! | `age <ID> <time> <microseconds>` | The writer's answer |
+//! | `age+ <ID> <time> <microseconds>` | That of a proxy which has only renewed the grant, and knows a lower bound |
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,10 +20,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use xxhash_rust::xxh64::xxh64;
 
+use super::last_write::WriteTime;
 use crate::coordinator::Coordinator;
 use crate::coordinator::acquire::hints::HashCache;
 use crate::limits::{ADOPTED_CACHED_BYTES, ADOPTION_MESSAGES, RECONNECT_MAX};
 use crate::lock::{AdoptedRecord, Moment, Precedence, Resource};
+
+/// Several proxies may answer, each through every primary. A question whose answer is dropped is repeated.
+const PENDING_ANSWERS: usize = 32;
 
 #[derive(Default)]
 pub(super) struct AgeQueries {
@@ -39,7 +44,7 @@ pub(super) struct AgeQueries {
 pub(super) enum Subject {
     /// A record's version, which its writer knows.
     Version,
-    /// Its grant, which the proxy that took it knows, unless that is of 0.8.0.
+    /// Its grant, which the proxies that took or renewed it know, unless they are of 0.8.0.
     Grant,
 }
 
@@ -57,6 +62,7 @@ struct Answer {
     asked: Moment,
     received: Moment,
     age: Duration,
+    is_lower_bound: bool,
 }
 
 impl Coordinator {
@@ -70,17 +76,22 @@ impl Coordinator {
     ) -> Option<bool> {
         let slack = Duration::from_millis(self.margin_ms() / 2);
         let hash = subject.hash(record);
-        if let Some(written) = self.written_at(resource, hash) {
-            return precedence.is_older((written, written), slack);
+        match self.written_at(resource, hash) {
+            Some(WriteTime::At(time)) => return precedence.is_older((time, time), slack),
+            Some(WriteTime::Before(time)) if precedence.is_older((time, time), slack) == Some(true) => {
+                return Some(true);
+            }
+            Some(WriteTime::Before(_)) | None => {}
         }
 
         let queries = &self.adopted.age_queries;
         let id = self.rules.sender.wrapping_add(queries.count.fetch_add(1, Ordering::Relaxed));
-        let (sender, mut answers) = mpsc::channel(1);
+        let (sender, mut answers) = mpsc::channel(PENDING_ANSWERS);
         queries.open.insert(id, sender);
         let mut verdict = pin!(async {
-            while let Some(Answer { asked, received, age }) = answers.recv().await {
-                if let Some(is_older) = precedence.is_older((asked.before(age), received.before(age)), slack) {
+            while let Some(Answer { asked, received, age, is_lower_bound }) = answers.recv().await {
+                let is_older = precedence.is_older((asked.before(age), received.before(age)), slack);
+                if let Some(is_older) = is_older.filter(|is_older| *is_older || !is_lower_bound) {
                     return is_older;
                 }
             }
@@ -125,27 +136,29 @@ impl Coordinator {
         let mut number = || str::from_utf8(words.next()?).ok()?.parse::<u64>().ok();
         let [id, asked, content] = [number()?, number()?, number()?];
         let now = self.clock.now();
-        if kind == b"age" {
-            let answer =
-                Answer { asked: Moment::from_micros(asked), received: now, age: Duration::from_micros(content) };
+        if kind != b"age?" {
+            let (asked, age) = (Moment::from_micros(asked), Duration::from_micros(content));
+            let answer = Answer { asked, received: now, age, is_lower_bound: kind != b"age" };
             return self.adopted.age_queries.open.get(&id)?.try_send(answer).ok();
         }
 
         let resource = Resource::new(words.next()?, ADOPTED_CACHED_BYTES).ok()?;
-        let age = now.since(self.written_at(&resource, content)?);
+        let written = self.written_at(&resource, content)?;
+        let kind = if matches!(written, WriteTime::At(_)) { "age" } else { "age+" };
+        let age = now.since(written.latest());
         let question = xxh64(message, 0);
         if !self.adopted.age_queries.answered.contains(question) {
             self.adopted.age_queries.answered.insert(question);
-            self.tell_proxies(format!("age {id} {asked} {}", age.as_micros()).into());
+            self.tell_proxies(format!("{kind} {id} {asked} {}", age.as_micros()).into());
         }
         Some(())
     }
 
-    fn written_at(&self, resource: &Resource, hash: u64) -> Option<Moment> {
+    fn written_at(&self, resource: &Resource, hash: u64) -> Option<WriteTime> {
         let (last, written) = self.adopted.last_writes.find_dated(resource, self.clock.now())?;
         if Subject::Version.hash(&last.record) == hash {
-            return Some(written);
+            return Some(WriteTime::At(written));
         }
-        last.taken_at.filter(|_| Subject::Grant.hash(&last.record) == hash)
+        (Subject::Grant.hash(&last.record) == hash).then_some(last.grant_time)
     }
 }

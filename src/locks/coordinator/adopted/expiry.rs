@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use tokio::time::{sleep, timeout};
 
-use super::last_write::{LastWrite, WriteRound};
+use super::last_write::{LastWrite, WriteRound, WriteTime};
 use super::patience::Answers;
 use super::proposal::is_split;
 use crate::adopt::LockCode;
@@ -165,7 +165,11 @@ impl Coordinator {
         if let Some(record) = AdoptedRecord::of_token(grant.token()) {
             let round = WriteRound::Take(Arc::clone(&grant.0.key.round));
             let now = self.clock.now();
-            self.adopted.last_writes.insert(grant.resource(), LastWrite::new(record, window, round, Some(now)), now);
+            self.adopted.last_writes.insert(
+                grant.resource(),
+                LastWrite::new(record, window, round, WriteTime::At(now)),
+                now,
+            );
         }
         self.prolong(AdoptedLock { grant, window, expiry, renewed_on: NodeSet::EMPTY }).await
     }

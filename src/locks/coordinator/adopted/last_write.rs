@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::proposal::{Proposal, Proposed, RevisionTally, Source};
 use super::recent::Entry;
+use super::renewing_take::is_due;
 use super::{Execution, Tried};
 use crate::adopt::Consulted;
 use crate::coordinator::acquire::round::AcquireRound;
@@ -22,10 +23,26 @@ pub(super) struct LastWrite {
     pub(super) record: AdoptedRecord,
     pub(super) window: ValidityWindow,
     pub(super) round: WriteRound,
-    /// When this proxy took the grant, if it did.
-    pub(super) taken_at: Option<Moment>,
+    pub(super) grant_time: WriteTime,
+    /// Whether a proposal has found a later record. The entry then only shows the grant's age.
+    pub(super) is_outdated: bool,
     /// The connection whose command wrote it, once that has ended.
     pub(super) client: Weak<ClientPresence>,
+}
+
+/// When a record or its grant was written.
+#[derive(Clone, Copy)]
+pub(super) enum WriteTime {
+    At(Moment),
+    /// This proxy first renewed the grant then.
+    Before(Moment),
+}
+
+impl WriteTime {
+    pub(super) fn latest(self) -> Moment {
+        let (Self::At(time) | Self::Before(time)) = self;
+        time
+    }
 }
 
 /// The round that wrote a record. Its last votes arrive after the reply.
@@ -36,13 +53,8 @@ pub(super) enum WriteRound {
 }
 
 impl LastWrite {
-    pub(super) fn new(
-        record: AdoptedRecord,
-        window: ValidityWindow,
-        round: WriteRound,
-        taken_at: Option<Moment>,
-    ) -> Self {
-        Self { record, window, round, taken_at, client: Weak::new() }
+    pub(super) fn new(record: AdoptedRecord, window: ValidityWindow, round: WriteRound, grant_time: WriteTime) -> Self {
+        Self { record, window, round, grant_time, is_outdated: false, client: Weak::new() }
     }
 }
 
@@ -97,7 +109,7 @@ impl Execution<'_> {
         else {
             return Ok(None);
         };
-        if self.is_renewing_take(&evaluated) {
+        if self.is_renewing_take(&evaluated) && !is_due(&evaluated, &state) {
             return Ok(None);
         }
         self.guard = coordinator.adopted.proposals.try_lock(resource);
@@ -108,7 +120,7 @@ impl Execution<'_> {
         let start_by = self.start_by(evaluated.count_change)?;
         match coordinator.propose(resource, &state, Source::LastWrite(&last.round, now), proposal, start_by).await? {
             Proposed::Lost => {
-                coordinator.adopted.last_writes.remove(resource, &last.record);
+                coordinator.adopted.last_writes.update(resource, &last.record, |last| last.is_outdated = true);
                 self.guard = None;
                 Ok(None)
             }

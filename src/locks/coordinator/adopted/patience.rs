@@ -7,6 +7,7 @@
 use std::pin::pin;
 use std::ptr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -83,7 +84,7 @@ impl Coordinator {
     ) -> (Patience, Option<LastWrite>) {
         let began = self.clock.now();
         let read_at = code.arrived.unwrap_or(began);
-        let arrived = self.stalls.arrival(read_at, began).unwrap_or(read_at);
+        let arrived = self.earliest_arrival(client, read_at, began);
 
         let mut precedence = Precedence::new(arrived, self.prompt_time());
         let is_abandoned = arrived < read_at && client.has_left_by_now().await;
@@ -93,15 +94,27 @@ impl Coordinator {
 
         // This proxy has written nothing during its stall.
         let cutoff = if is_abandoned { arrived } else { read_at };
-        let precedes = |(last, written): &(LastWrite, Moment)| {
-            last.taken_at.unwrap_or(*written) <= cutoff || ptr::eq(last.client.as_ptr(), client)
-        };
-        let last_write = self.adopted.last_writes.find_dated(&code.resource, began).filter(precedes).map(|it| it.0);
+        let precedes = |last: &LastWrite| last.grant_time.latest() <= cutoff || ptr::eq(last.client.as_ptr(), client);
+        let last_write = self.adopted.last_writes.find(&code.resource, began);
+        let last_write = last_write.filter(|last| !last.is_outdated && precedes(last));
         if let Some(last) = &last_write {
             precedence.note_older(last.record.clone());
         }
         let ttl = last_write.as_ref().map(|last| last.window.ttl.as_duration());
         (Patience { began, has_read: false, has_waited: false, precedence, first_held: None, ttl }, last_write)
+    }
+
+    /// A request that is read just after a stall of this process may be as old as the stall.
+    fn earliest_arrival(&self, client: &ClientPresence, read_at: Moment, now: Moment) -> Moment {
+        let Some(before_stall) = self.stalls.arrival(read_at, now) else { return read_at };
+        let pipeline = &client.pipeline;
+        let [previous, ended, bulk_read] = [&pipeline.read_at, &pipeline.ended_at, &pipeline.bulk_read_at]
+            .map(|time| Moment::from_micros(time.load(Ordering::Relaxed)));
+
+        // The session kept reading during its previous command, so a request that it has read since is newer than that. But a
+        // full receive window may have held it back.
+        let follows_previous = ended < read_at && bulk_read < before_stall;
+        if follows_previous { before_stall.max(previous) } else { before_stall }
     }
 
     /// Returns how long a command is retried because of its rivals.
@@ -193,6 +206,10 @@ impl Execution<'_> {
 
     /// Records what the connection's later commands need to know of this one.
     pub(super) fn note_end(&self, served: &Result<Served, Unserved>, client: &Arc<ClientPresence>) {
+        let read_at = self.code.arrived.unwrap_or(self.patience.began);
+        client.pipeline.read_at.store(read_at.as_micros(), Ordering::Relaxed);
+        client.pipeline.ended_at.store(self.coordinator.clock.now().as_micros(), Ordering::Relaxed);
+
         match served {
             Ok(Served { lock: Some(lock), .. }) => {
                 if let Some(record) = AdoptedRecord::of_token(lock.record()) {
@@ -313,7 +330,7 @@ impl Execution<'_> {
             return answer;
         }
 
-        // The granter may have forgotten it. Only a prompt reply then outweighs a version that is known to be newer.
+        // If no earlier writer answers, only a prompt reply outweighs a version that is known to be newer.
         let was_shown = precedence.records().any(|shown| shown.grant() == record.grant());
         coordinator.is_older(lock, Subject::Grant, precedence, brief).await.or(answer.filter(|_| !was_shown))
     }

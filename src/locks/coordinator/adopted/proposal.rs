@@ -17,7 +17,7 @@ use super::Unserved;
 use super::doubt::Unconfirmed;
 use super::ending::Ending;
 use super::expiry::{AdoptedLock, Expiry};
-use super::last_write::{LastWrite, WriteRound};
+use super::last_write::{LastWrite, WriteRound, WriteTime};
 use super::patience::Answers;
 use super::watch::Notified;
 use crate::backoff::Backoff;
@@ -290,8 +290,9 @@ impl Coordinator {
             Ok(Some(round)) => {
                 let renewed_on = round.with(|votes| votes.applied);
                 let previous = self.adopted.last_writes.find(resource, window.started);
-                let taken_at = previous.filter(|it| it.record.grant() == record.grant()).and_then(|it| it.taken_at);
-                let last = LastWrite::new(record.clone(), window, WriteRound::Accept(round), taken_at);
+                let previous = previous.filter(|it| it.record.grant() == record.grant());
+                let grant_time = previous.map_or(WriteTime::Before(window.started), |it| it.grant_time);
+                let last = LastWrite::new(record.clone(), window, WriteRound::Accept(round), grant_time);
                 self.adopted.last_writes.insert(resource, last, window.started);
                 self.finish_renewal(resource, record, renewed_on, (window, expiry)).await
             }

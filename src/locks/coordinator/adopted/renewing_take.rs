@@ -47,7 +47,7 @@ impl Execution<'_> {
         }
 
         // The holder's release must not queue behind a crowd.
-        let has_yielded = std::mem::replace(&mut self.taking.has_yielded, true);
+        let has_yielded = std::mem::replace(&mut self.taking.has_yielded, true) || is_due(evaluated, state);
         if has_yielded && self.guard.is_none() {
             self.guard = coordinator.adopted.proposals.try_lock(&self.code.resource);
         }
@@ -79,4 +79,10 @@ impl Execution<'_> {
         let left = kept.saturating_sub(self.coordinator.rules.drift.during(kept));
         Duration::from_millis(*asked_ms) <= left + read_at.since(since)
     }
+}
+
+/// Whether a quarter of the ttl has passed, so that no crowd is renewing the grant. The take may be its holder's.
+pub(super) fn is_due(evaluated: &Evaluated, state: &GrantState) -> bool {
+    let KeyChange::Renew(asked_ms) = evaluated.change else { return false };
+    state.left().is_some_and(|left| left < Duration::from_millis(asked_ms) * 3 / 4)
 }
