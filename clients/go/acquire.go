@@ -213,8 +213,7 @@ func (a *acquisition) send(ctx context.Context, owner string, failures int, wait
 	var reply any
 	var err error
 	if wait == 0 {
-		try := claim{keys: a.lock.Keys, holder: owner, mayQueue: a.lock.Wait < 0 && !a.lock.Shared}
-		reply, err = c.at(index).taking.send(ctx, try, limit, func() []any { return words })
+		reply, err = c.at(index).taking.send(ctx, claim{a.lock.Keys, owner}, limit, func() []any { return words })
 	} else {
 		reply, err = c.at(index).sendAlone(ctx, limit, append(words, "WAIT", max(wait.Milliseconds(), 1)))
 	}
@@ -270,7 +269,7 @@ type released struct {
 // release tries until the lock has expired.
 func (c *Client) release(lock Lock, token any) (result released) {
 	for began, failures := time.Now(), 0; time.Since(began) < lock.TTL; failures++ {
-		reply, isInDoubt, err := c.ask(c.closed, claim{keys: lock.Keys, holder: token}, lock.command("UNLOCK", token)...)
+		reply, isInDoubt, err := c.ask(c.closed, claim{lock.Keys, token}, lock.command("UNLOCK", token)...)
 		result.isRepeat = result.isRepeat || isInDoubt
 		if count, ok := reply.(int64); ok {
 			result.missing = len(lock.Keys) - int(count)

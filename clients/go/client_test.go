@@ -313,41 +313,6 @@ func TestReadersShareAConnectionIfNoOtherCanBeOpened(t *testing.T) {
 	}
 }
 
-func TestTriesShareConnectionsUnlessRepliesAreSlow(t *testing.T) {
-	lock := redlock.Lock{Keys: []string{"go:burst"}, Wait: redlock.NoWait}
-	term, err := connect(t).Acquire(context.Background(), lock)
-	expect(t, err, nil)
-	defer term.Release()
-
-	connections := func(slowWord string) int64 {
-		url, _ := faulty(t, "slow", slowWord)
-		options, err := redis.ParseURL(url)
-		expect(t, err, nil)
-		var opened atomic.Int64
-		options.OnConnect = func(context.Context, *redis.Conn) error { opened.Add(1); return nil }
-		client, outcomes := redlock.NewWithOptions(options), make(chan error, 20)
-		defer client.Close()
-		for _, count := range []int{1, 1, cap(outcomes)} {
-			for range count {
-				go func() { outcomes <- client.Hold(context.Background(), lock, nothing) }()
-			}
-			for range count {
-				expect(t, <-outcomes, redlock.ErrNotAcquired)
-			}
-		}
-		return opened.Load()
-	}
-	if opened := connections("RLOCK"); opened <= 10 {
-		t.Fatalf("slow tries have used only %d connections", opened)
-	}
-	// A line has two connections. A busy machine makes some replies slow too.
-	for end := time.Now().Add(time.Minute); connections("nothing") > 2; {
-		if time.Now().After(end) {
-			t.Fatal("fast tries keep opening connections")
-		}
-	}
-}
-
 // It is not parallel, since it replaces the output of the default logger.
 func TestABrokenLockIsReported(t *testing.T) {
 	client, ctx := connectTo(t, os.Getenv("PROXIES")), context.Background()

@@ -21,8 +21,6 @@ const (
 	// Further idle connections are kept for this long, so that a busy key does not reconnect for each request.
 	trimDelay   = time.Second
 	maxBypasses = 100
-	// For how long a try may expect to queue in a line. Opening maxBypasses connections takes about as long.
-	maxQueueDelay = 200 * time.Millisecond
 	// For how long a line is not bypassed after a bypass has failed to connect.
 	bypassPause = 5 * time.Second
 	// The minimum time between a line's trials. If the whole set is down, every connection is refused.
@@ -236,14 +234,6 @@ func newCall(ctx context.Context, limit time.Duration, words func() []any) *call
 type claim struct {
 	keys   []string
 	holder any
-	// It is set for a try that does not wait. Readers are excluded: all get the lock, and release it concurrently.
-	mayQueue bool
-}
-
-// An entry is a command in flight in a line.
-type entry struct {
-	holder any
-	began  time.Time
 }
 
 // A pool has the connections of a line, which are replaced together. The line's mutex guards it.
@@ -271,8 +261,7 @@ func (p *pool) retire() {
 // A line sends the requests of any number of goroutines in batches, over a fixed number of connections.
 //
 // The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
-// in flight, a command bypasses the line on a connection of its own. A try stays in the line if the measured delay is
-// short, as with near primaries.
+// in flight, a command bypasses the line on a connection of its own.
 //
 // The address may be a balancer's, where a new connection reaches another proxy. So the connections to a proxy that
 // drains are replaced. Those to a proxy that is cut off are replaced on trial: the first outcome in the new pool decides
@@ -282,21 +271,16 @@ type line struct {
 	mutex       sync.Mutex
 	queue       []*call
 	senders     int
+	holders     map[string]any
 	bypasses    atomic.Int64
 	pausedUntil time.Time
 	pool        *pool
 	// The pool to return to, during a trial.
 	previous  *pool
 	nextTrial time.Time
-	// For each key, the commands in flight, oldest first.
-	inFlight map[string][]entry
-	// The time per command for one key, as of the latest reply. It is maxQueueDelay while unknown.
-	serviceTime time.Duration
 }
 
-func newLine(p *proxy) *line {
-	return &line{proxy: p, pool: &pool{}, inFlight: map[string][]entry{}, serviceTime: maxQueueDelay}
-}
+func newLine(p *proxy) *line { return &line{proxy: p, pool: &pool{}, holders: map[string]any{}} }
 
 // send returns the reply. If ctx ends first, the request may still be sent.
 func (l *line) send(ctx context.Context, c claim, limit time.Duration, words func() []any) (any, error) {
@@ -304,19 +288,17 @@ func (l *line) send(ctx context.Context, c claim, limit time.Duration, words fun
 		return nil, unsentError{redis.ErrClosed}
 	}
 	l.mutex.Lock()
-	if l.isDelayed(c) && l.bypasses.Load() < maxBypasses && !l.isPaused() {
+	if l.hasRival(c) && l.bypasses.Load() < maxBypasses && !l.isPaused() {
 		l.bypasses.Add(1)
 		defer l.bypasses.Add(-1)
 		l.mutex.Unlock()
 		return l.bypass(ctx, c, limit, words)
 	}
 
-	own, position, serviceTime := entry{c.holder, time.Now()}, 1, maxQueueDelay
 	for _, key := range c.keys {
-		l.inFlight[key] = append(l.inFlight[key], own)
-		position = max(position, len(l.inFlight[key]))
+		l.holders[key] = c.holder
 	}
-	defer func() { l.finish(c.keys, own, serviceTime) }()
+	defer l.forget(c)
 	request := newCall(ctx, limit, words)
 	l.queue = append(l.queue, request)
 	if l.senders < connectionsPerLine {
@@ -326,9 +308,6 @@ func (l *line) send(ctx context.Context, c claim, limit time.Duration, words fun
 	l.mutex.Unlock()
 	select {
 	case <-request.done:
-		if request.err == nil {
-			serviceTime = time.Since(own.began) / time.Duration(position)
-		}
 		l.note(request)
 		return request.reply, request.err
 	case <-ctx.Done():
@@ -381,30 +360,20 @@ func (l *line) bypass(ctx context.Context, c claim, limit time.Duration, words f
 // isPaused needs the mutex.
 func (l *line) isPaused() bool { return time.Now().Before(l.pausedUntil) }
 
-// isDelayed needs the mutex.
-func (l *line) isDelayed(c claim) bool {
+// hasRival needs the mutex.
+func (l *line) hasRival(c claim) bool {
 	return slices.ContainsFunc(c.keys, func(key string) bool {
-		ahead := l.inFlight[key]
-		if len(ahead) == 0 || ahead[len(ahead)-1].holder == c.holder {
-			return false
-		}
-
-		// The oldest command's age reveals a stall before any reply does.
-		delay := max(time.Duration(len(ahead))*l.serviceTime, time.Since(ahead[0].began))
-		return !c.mayQueue || delay >= maxQueueDelay
+		holder, isInFlight := l.holders[key]
+		return isInFlight && holder != c.holder
 	})
 }
 
-func (l *line) finish(keys []string, own entry, serviceTime time.Duration) {
+func (l *line) forget(c claim) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	l.serviceTime = serviceTime
-	for _, key := range keys {
-		if index := slices.Index(l.inFlight[key], own); index >= 0 {
-			l.inFlight[key] = slices.Delete(l.inFlight[key], index, index+1)
-		}
-		if len(l.inFlight[key]) == 0 {
-			delete(l.inFlight, key)
+	for _, key := range c.keys {
+		if l.holders[key] == c.holder {
+			delete(l.holders, key)
 		}
 	}
 }

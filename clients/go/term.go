@@ -146,12 +146,12 @@ func (t *Term) extend(ctx context.Context, index int, isQuick bool) {
 		line, limit, longest = t.client.at(index).retrying, timeout+t.left(), t.lock.TTL
 	}
 	words := t.lock.command("EXTEND", t.token, t.lock.TTL.Milliseconds())
-	reply, err := line.send(ctx, claim{keys: t.lock.Keys, holder: t.token}, limit, func() []any {
+	reply, err := line.send(ctx, claim{t.lock.Keys, t.token}, limit, func() []any {
 		return slices.Concat(words, []any{"WITHIN", min(t.left(), longest).Milliseconds()})
 	})
 	if isReply(err) && !isTransient(err) {
 		// A proxy of version 0.4 lacks WITHIN.
-		reply, err = line.send(ctx, claim{keys: t.lock.Keys, holder: t.token}, limit, func() []any { return words })
+		reply, err = line.send(ctx, claim{t.lock.Keys, t.token}, limit, func() []any { return words })
 	}
 	if ctx.Err() != nil {
 		return

@@ -6,13 +6,7 @@ const { parseAddress } = require('./address.js');
 const { Line, Unsent } = require('./line.js');
 
 /** @typedef {import('./line.js').Words} Words */
-/**
- * @typedef {object} Claim
- * @property {string[]} keys The keys of a command.
- * @property {string} holder Its owner or token.
- * @property {boolean} [mayQueue] Set for a try that does not wait. Readers are excluded: all get the lock, and release
- *   it concurrently.
- */
+/** @typedef {{ keys: string[], holder: string }} Claim The keys of a command, and its owner or token. */
 
 /** Milliseconds after which a proxy counts as silent. */
 const TIMEOUT = 2_000;
@@ -22,8 +16,6 @@ const IDLE_CONNECTIONS = 4;
 /** Further idle connections are kept for this long, so that a busy key does not reconnect for each request. */
 const TRIM_DELAY = 1_000;
 const MAX_BYPASSES = 100;
-/** For how long a try may expect to queue in a lane. Opening MAX_BYPASSES connections takes about as long. */
-const MAX_QUEUE_DELAY = 200;
 /** For how long a lane is not bypassed after a bypass has failed to connect. */
 const BYPASS_PAUSE = 5_000;
 /** The minimum time between a lane's trials. If the whole set is down, every connection is refused. */
@@ -119,18 +111,15 @@ function before(work, deadline, expire) {
  * A shared connection.
  *
  * The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
- * in flight, a command bypasses the lane on a connection of its own. A try stays in the lane if the measured delay is
- * short, as with near primaries.
+ * in flight, a command bypasses the lane on a connection of its own.
  *
  * The address may be a balancer's, where a new connection reaches another proxy. So a connection to a proxy that drains
  * is replaced. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection decides
  * which of the two stays. If the whole set is down, the previous one may be the only one that can be had.
  */
 class Lane {
-  /** @type {Map<string, { began: number, holder: string }[]>} For each key, the commands in flight, oldest first. */
-  #queues = new Map();
-  /** Milliseconds per command for one key, as of the latest reply. */
-  #serviceTime = Infinity;
+  /** @type {Map<string, string>} */
+  #holders = new Map();
   /** @type {Set<Line>} */
   #bypasses = new Set();
   #pausedUntil = -Infinity;
@@ -164,42 +153,17 @@ class Lane {
   }
 
   /** @type {(claim: Claim, limit: number, words: () => Words) => Promise<any>} */
-  async #send(claim, limit, words) {
-    const names = claim.keys.map(String);
-    const isDelayed = names.some((name) => this.#isDelayed(claim, name));
-    if (isDelayed && this.#bypasses.size < MAX_BYPASSES && now() >= this.#pausedUntil) return this.#bypass(limit, words);
+  async #send({ keys, holder }, limit, words) {
+    const names = keys.map(String);
+    const hasRival = names.some((name) => (this.#holders.get(name) ?? holder) !== holder);
+    if (hasRival && this.#bypasses.size < MAX_BYPASSES && now() >= this.#pausedUntil) return this.#bypass(limit, words);
 
-    const entry = { began: now(), holder: claim.holder };
-    let position = 1;
-    for (const name of names) {
-      const queue = this.#queues.get(name) ?? [];
-      this.#queues.set(name, queue);
-      position = Math.max(position, queue.push(entry));
-    }
+    for (const name of names) this.#holders.set(name, holder);
     try {
-      const reply = await this.#sendShared(limit, words);
-      this.#serviceTime = (now() - entry.began) / position;
-      return reply;
-    } catch (error) {
-      this.#serviceTime = Infinity;
-      throw error;
+      return await this.#sendShared(limit, words);
     } finally {
-      for (const name of names) {
-        const queue = this.#queues.get(name) ?? [];
-        queue.splice(queue.indexOf(entry), 1);
-        if (queue.length === 0) this.#queues.delete(name);
-      }
+      for (const name of names) if (this.#holders.get(name) === holder) this.#holders.delete(name);
     }
-  }
-
-  /** @type {(claim: Claim, name: string) => boolean} */
-  #isDelayed({ holder, mayQueue }, name) {
-    const queue = this.#queues.get(name);
-    if (!queue || queue.at(-1)?.holder === holder) return false;
-
-    // The oldest command's age reveals a stall before any reply does.
-    const delay = Math.max(queue.length * this.#serviceTime, now() - queue[0].began);
-    return !mayQueue || delay >= MAX_QUEUE_DELAY;
   }
 
   /** @type {Line['send']} */

@@ -218,8 +218,7 @@ class Acquisition {
   async #send(owner, wait) {
     const [proxies, request, index, sent] = [this.#proxies, this.#request, this.#first + this.#failures, now()];
     const own = wait > 0 ? proxies.at(index).borrow() : undefined;
-    const claim = { keys: request.keys, holder: owner, mayQueue: !request.waits && !request.isShared };
-    const line = own ?? proxies.at(index).taking.lineFor(claim);
+    const line = own ?? proxies.at(index).taking.lineFor({ keys: request.keys, holder: owner });
     const words = request.command('LOCK', request.ttl, 'OWNER', owner, ...(wait > 0 ? ['WAIT', wait] : []), ...request.mode);
     // Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
     const decision = wait > 0 || this.#hasTriedAll() ? LONGEST_DECISION : 0;

@@ -221,13 +221,12 @@ test('work that blocks beyond the validity is not reported as a success', async 
 /** Starts tests/conformance/faulty.py. Returns a client that tries it first, and a function that lets the replies pass. */
 async function faulty(context, fault, word, urls = (url) => [url]) {
   const relay = spawn('bin/python', ['faulty.py', fault, word], { stdio: ['pipe', 'pipe', 'inherit'] });
-  const url = String(await once(relay.stdout, 'data')).trim();
-  const client = new Client(urls(url));
+  const client = new Client(urls(String(await once(relay.stdout, 'data')).trim()));
   context.after(() => {
     client.close();
     relay.stdin.end();
   });
-  return { client, port: Number(new URL(url).port), resume: () => relay.stdin.write('\n') };
+  return { client, resume: () => relay.stdin.write('\n') };
 }
 
 const assertFree = (key) => other.lock(key, () => {}, { wait: 20_000 });
@@ -270,21 +269,6 @@ test('readers share a connection if no other can be opened', async (context) => 
   const read = () => client.lock('js:refused', () => {}, { wait: 0, shared: true });
   await read();
   await Promise.all(Array.from({ length: 8 }, read));
-});
-
-test('tries share a connection unless replies are slow', async (context) => {
-  const { mock } = context.mock.method(Redis.prototype, 'connect');
-  const connections = async (slowWord) => {
-    const { client, port } = await faulty(context, 'slow', slowWord);
-    const refused = () => assert.rejects(client.acquire('js:burst', { wait: 0 }), NotAcquiredError);
-    for (const length of [1, 1, 20]) await Promise.all(Array.from({ length }, refused));
-    return mock.calls.filter((call) => call.this.options.port === port).length;
-  };
-  const held = await one.acquire('js:burst');
-  context.after(() => held.release());
-  assert.ok((await connections('RLOCK')) > 10);
-  // A busy machine makes some replies slow too.
-  for (let left = 30; (await connections('nothing')) > 1; left--) assert.ok(left > 0, 'fast tries keep opening connections');
 });
 
 test('neither a blocked event loop nor an extreme wait passes for a silent proxy', async (context) => {

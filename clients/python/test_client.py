@@ -314,22 +314,6 @@ class Locks(unittest.IsolatedAsyncioTestCase):
             for term in await asyncio.gather(*(lock.acquire_async() for _ in range(8))):
                 term.release()
 
-    async def test_tries_share_a_connection_unless_replies_are_slow(self) -> None:
-        async def connections(slow_word: str) -> int:
-            lock = self.client(self.faulty("slow", slow_word)[0]).lock("py:burst", wait=0)
-            with mock.patch.object(asyncio, "open_connection", wraps=asyncio.open_connection) as connect:
-                for count in (1, 1, 20):
-                    tries = await asyncio.gather(*(lock.acquire_async() for _ in range(count)), return_exceptions=True)
-                    self.assertEqual({type(outcome) for outcome in tries}, {NotAcquired})
-            return connect.call_count
-
-        async with self.one.lock("py:burst"):
-            self.assertGreater(await connections("RLOCK"), 10)
-            # A busy machine makes some replies slow too.
-            async with asyncio.timeout(60):
-                while await connections("nothing") > 1:
-                    pass
-
     def test_no_client_info_is_sent(self) -> None:
         url, _ = self.faulty("hold", "SETINFO")
         self.client(url).lock("py:handshake", wait=0).acquire().release()

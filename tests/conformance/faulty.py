@@ -4,7 +4,6 @@
 `faulty.py drop WORD` closes the connection in place of that request's reply.
 `faulty.py refuse WORD` refuses new connections from that request on, and delays replies so that requests overlap.
 `faulty.py drain WORD` answers each request that contains WORD as a proxy does that is shutting down.
-`faulty.py slow WORD` delays replies from that request on. For each line of input, it prints its number of connections.
 """
 
 import asyncio
@@ -18,12 +17,9 @@ PROXY = urlsplit(os.environ["PROXIES"])
 
 triggered = asyncio.Event()
 resumed = asyncio.Event()
-accepted = 0
 
 
 async def relay(requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
-    global accepted
-    accepted += 1
     replies, proxy = await asyncio.open_connection(PROXY.hostname, PROXY.port)
     drops_reply = False
 
@@ -44,7 +40,7 @@ async def relay(requests: asyncio.StreamReader, client: asyncio.StreamWriter) ->
             while (reply := await replies.read(65536)) and not drops_reply:
                 if FAULT == "hold" and triggered.is_set():
                     await resumed.wait()
-                if FAULT in ("refuse", "slow") and triggered.is_set():
+                if FAULT == "refuse" and triggered.is_set():
                     await asyncio.sleep(0.1)
                 client.write(reply)
 
@@ -60,8 +56,6 @@ async def main() -> None:
         refusing.add_done_callback(lambda _: server.close())
     while await asyncio.to_thread(sys.stdin.readline):
         resumed.set()
-        if FAULT == "slow":
-            print(accepted, flush=True)
     # An orderly exit would report each open connection as cancelled.
     os._exit(0)
 

@@ -32,8 +32,6 @@ IDLE_CONNECTIONS = 4
 TRIM_DELAY = 1.0
 """Seconds for which further idle connections are kept, so that a busy key does not reconnect for each request."""
 MAX_BYPASSES = 100
-MAX_QUEUE_DELAY = 0.2
-"""Seconds that a try may expect to queue in a lane. Opening MAX_BYPASSES connections takes about as long."""
 BYPASS_PAUSE = 5.0
 """Seconds for which a lane is not bypassed after a bypass has failed to connect."""
 TRIAL_PAUSE = 1.0
@@ -76,8 +74,6 @@ class Claim(NamedTuple):
 
     keys: tuple[str, ...]
     holder: str
-    may_queue: bool = False
-    """Set for a try that does not wait. Readers are excluded: all get the lock, and release it concurrently."""
 
 
 NO_CLAIM = Claim((), "")
@@ -93,8 +89,7 @@ class Lane:
     """A shared connection.
 
     The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys
-    is in flight, a command bypasses the lane on a connection of its own. A try stays in the lane if the measured delay
-    is short, as with near primaries.
+    is in flight, a command bypasses the lane on a connection of its own.
 
     The address may be a balancer's, where a new connection reaches another proxy. So a connection to a proxy that
     drains is replaced. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection
@@ -107,18 +102,15 @@ class Lane:
         self._previous: Line | None = None
         """The connection to return to, during a trial."""
         self._next_trial = now()
-        self._queues: dict[str, list[tuple[float, str]]] = {}
-        """For each key, the start and the holder of the commands in flight, oldest first."""
-        self._service_time = math.inf
-        """Seconds per command for one key, as of the latest reply."""
+        self._holders: dict[str, str] = {}
         self._bypasses = 0
         self._paused_until = now()
 
     @contextlib.contextmanager
     def line_for(self, claim: Claim) -> Iterator[Route]:
         keys = [str(key) for key in claim.keys]
-        is_delayed = any(self._is_delayed(claim, key) for key in keys)
-        if is_delayed and self._bypasses < MAX_BYPASSES and now() >= self._paused_until:
+        has_rival = any(self._holders.get(key, claim.holder) != claim.holder for key in keys)
+        if has_rival and self._bypasses < MAX_BYPASSES and now() >= self._paused_until:
             self._bypasses += 1
             try:
                 yield Route(self._bypass)
@@ -126,30 +118,13 @@ class Lane:
                 self._bypasses -= 1
             return
 
-        began, position = now(), 1
-        for key in keys:
-            self._queues.setdefault(key, []).append((began, claim.holder))
-            position = max(position, len(self._queues[key]))
+        self._holders.update(dict.fromkeys(keys, claim.holder))
         try:
             yield Route(self._send)
-            self._service_time = (now() - began) / position
-        except BaseException:
-            self._service_time = math.inf
-            raise
         finally:
             for key in keys:
-                self._queues[key].remove((began, claim.holder))
-                if not self._queues[key]:
-                    del self._queues[key]
-
-    def _is_delayed(self, claim: Claim, key: str) -> bool:
-        queue = self._queues.get(key)
-        if not queue or queue[-1][1] == claim.holder:
-            return False
-
-        # The oldest command's age reveals a stall before any reply does.
-        delay = max(len(queue) * self._service_time, now() - queue[0][0])
-        return not claim.may_queue or delay >= MAX_QUEUE_DELAY
+                if self._holders.get(key) == claim.holder:
+                    del self._holders[key]
 
     async def _bypass(self, limit: float, words: Callable[[], Words]) -> Any:
         try:

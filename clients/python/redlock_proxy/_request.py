@@ -187,7 +187,7 @@ class Acquisition:
         if wait or self._has_tried_all():
             limit += LONGEST_DECISION
         proxy = proxies[index]
-        claim = Claim(self._request.keys, owner, may_queue=self._request.wait <= 0 and not self._is_shared)
+        claim = Claim(self._request.keys, owner)
         try:
             with proxy.own_line(proxy.connect_in_turn) if wait else proxy.taking.line_for(claim) as line:
                 reply: Any = await proxies.send(index, line, limit, lambda: words)

@@ -19,7 +19,6 @@ import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
-import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
@@ -355,35 +354,6 @@ final class ClientTest {
       for (var reader : readers) {
         reader.get().close();
       }
-    }
-  }
-
-  @Test
-  @SuppressWarnings("try") // The term only has to be held.
-  void triesShareOneConnectionUnlessRepliesAreSlow() throws Exception {
-    try (Term term = locks.acquire(Rig.lasting("burst"))) {
-      assertTrue(connectionsOfBurst("RLOCK") > 10);
-      // A busy machine makes some replies slow too.
-      Rig.eventually(() -> connectionsOfBurst("nothing") == 1);
-    }
-  }
-
-  private static int connectionsOfBurst(String slowWord) throws Exception {
-    try (var relay = Rig.Faulty.start("slow", slowWord);
-        var client = RedlockClient.create(relay.url())) {
-      for (int count : List.of(1, 1, 20)) {
-        var start = new CyclicBarrier(count);
-        Callable<Void> refused =
-            () -> {
-              start.await();
-              Rig.assertHeld(client, "burst", Duration.ZERO);
-              return null;
-            };
-        for (var attempt : Stream.generate(() -> Rig.spawn(refused)).limit(count).toList()) {
-          attempt.get();
-        }
-      }
-      return relay.connections();
     }
   }
 

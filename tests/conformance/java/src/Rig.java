@@ -103,12 +103,6 @@ final class Rig {
       process.outputWriter().append('\n').flush();
     }
 
-    /** Returns how many connections a slow relay has accepted. */
-    int connections() throws IOException {
-      resume();
-      return Integer.parseInt(process.inputReader().readLine());
-    }
-
     @Override
     public void close() {
       process.destroy();

@@ -121,8 +121,7 @@ final class Acquisition {
   private Reply attempt() throws InterruptedException, RequestException {
     long waitNanos = isWaiting ? Math.min(Time.until(deadline), maxWaitNanos) : 0;
     Command command = Command.lock(request, owner, waitNanos);
-    boolean mayQueue = request.isOneTry() && !request.isShared();
-    var claim = mayQueue ? Claim.queueing(request.keys, owner) : new Claim(request.keys, owner);
+    var claim = new Claim(request.keys, owner);
     CompletableFuture<Reply> reply =
         waitNanos == 0
             ? proxies.send(proxy, Lane.TAKING, claim, () -> command, replyTimeoutNanos(0))
