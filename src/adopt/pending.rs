@@ -99,7 +99,10 @@ impl LockCode {
         for instruction in &self.instructions {
             match instruction {
                 Instruction::Command(words) => {
-                    script.extend(format!(", redis.pcall({})", append("ARGV", &mut arguments, words)).bytes());
+                    // A call can list only 250 arguments.
+                    let first = arguments.len() + 1;
+                    arguments.extend_from_slice(words);
+                    script.extend(format!(", redis.pcall(unpack(ARGV, {first}, {}))", arguments.len()).bytes());
                 }
                 Instruction::Script(lua, call) => {
                     script.extend(b", ");
@@ -212,9 +215,9 @@ fn guard_lines() -> impl Iterator<Item = &'static str> {
     GUARD.split_inclusive('\n').filter(|line| !line.starts_with("--"))
 }
 
-/// Appends `words` to the script's `table`, and returns the Lua expression for them. A call can list only 250 arguments.
+/// Appends `words` to the script's `table`, and returns the Lua expressions for them.
 fn append(table: &str, all: &mut Vec<Bytes>, words: &[Bytes]) -> String {
-    let first = all.len() + 1;
+    let expressions: Vec<String> = (1..=words.len()).map(|index| format!("{table}[{}]", all.len() + index)).collect();
     all.extend_from_slice(words);
-    format!("unpack({table}, {first}, {})", all.len())
+    expressions.join(", ")
 }

@@ -94,9 +94,13 @@ impl Precedence {
         self.is_answered
     }
 
+    pub fn is_prompt(&self, at: Moment) -> bool {
+        self.prompt_until.is_some_and(|until| at <= until)
+    }
+
     /// Takes a value that a primary has shown `at` this time.
     pub fn note_reply(&mut self, value: &Bytes, at: Moment) {
-        if self.prompt_until.is_none_or(|until| until < at) {
+        if !self.is_prompt(at) {
             return;
         }
         match AdoptedRecord::parse(value) {

@@ -265,6 +265,20 @@ async fn a_delayed_release_spares_a_later_grant_whose_granter_has_gone() {
 }
 
 #[tokio::test]
+async fn a_delayed_del_spares_a_holder_that_has_overwritten_the_lock() {
+    let stage = Stage::start().await;
+    let key = stage.taken(&stage.other).await;
+    let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
+    client.send(&["DEL", &key]).await;
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    assert_eq!(stage.other.command(&["SET", &key, "you", "XX", "PX", "50000"]).await, Value::ok());
+    stage.fleet[3].command(&["LPUSH", "jobs", "one"]).await;
+    assert!(client.read_replies(2).await[1].is_error_with("TRYAGAIN"));
+    assert_eq!(stage.other.command(&["GET", &key]).await, Value::bulk("you"));
+}
+
+#[tokio::test]
 async fn a_renewer_vouches_for_a_grant_whose_granter_has_gone() {
     let stage = Stage::start().await;
     let options = ProxyOptions::new(&stage.fleet.addresses()[..3]).set("upstream", stage.fleet[3].address());

@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use xxhash_rust::xxh64::xxh64;
 
 use super::last_write::WriteTime;
+use crate::adopt::holder_in;
 use crate::coordinator::Coordinator;
 use crate::coordinator::acquire::hints::HashCache;
 use crate::limits::{ADOPTED_CACHED_BYTES, ADOPTION_MESSAGES, RECONNECT_MAX};
@@ -44,15 +45,16 @@ pub(super) struct AgeQueries {
 pub(super) enum Subject {
     /// A record's version, which its writer knows.
     Version,
-    /// Its grant, which the proxies that took or renewed it know, unless they are of 0.8.0.
+    /// Its grant to the present holder, which the proxies that took or renewed it know, unless they are of 0.8.0.
     Grant,
 }
 
 impl Subject {
-    fn hash(self, record: &AdoptedRecord) -> u64 {
+    pub(super) fn hash(self, record: &AdoptedRecord) -> u64 {
         match self {
             Self::Version => xxh64(&record.version_id(), 0),
-            Self::Grant => xxh64(record.grant(), 0),
+            // An overwrite gives a grant another holder.
+            Self::Grant => xxh64(&holder_in(record.value()), xxh64(record.grant(), 0)),
         }
     }
 }

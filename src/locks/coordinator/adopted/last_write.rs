@@ -34,7 +34,7 @@ pub(super) struct LastWrite {
 #[derive(Clone, Copy)]
 pub(super) enum WriteTime {
     At(Moment),
-    /// This proxy first renewed the grant then.
+    /// This proxy first renewed the grant for its holder then.
     Before(Moment),
 }
 

@@ -56,7 +56,7 @@ pub(super) struct Patience {
     pub(super) began: Moment,
     has_read: bool,
     /// Whether it has waited for the primaries.
-    has_waited: bool,
+    pub(super) has_waited: bool,
     pub(super) precedence: Precedence,
     /// The first grant that it has read on a quorum.
     pub(super) first_held: Option<AdoptedRecord>,

@@ -14,6 +14,7 @@ use futures_util::future::OptionFuture;
 use tokio::time::sleep;
 
 use super::Unserved;
+use super::age::Subject;
 use super::doubt::Unconfirmed;
 use super::ending::Ending;
 use super::expiry::{AdoptedLock, Expiry};
@@ -290,7 +291,7 @@ impl Coordinator {
             Ok(Some(round)) => {
                 let renewed_on = round.with(|votes| votes.applied);
                 let previous = self.adopted.last_writes.find(resource, window.started);
-                let previous = previous.filter(|it| it.record.grant() == record.grant());
+                let previous = previous.filter(|it| Subject::Grant.hash(&it.record) == Subject::Grant.hash(&record));
                 let grant_time = previous.map_or(WriteTime::Before(window.started), |it| it.grant_time);
                 let last = LastWrite::new(record.clone(), window, WriteRound::Accept(round), grant_time);
                 self.adopted.last_writes.insert(resource, last, window.started);

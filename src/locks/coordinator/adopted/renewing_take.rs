@@ -1,8 +1,8 @@
 //! Serves a *renewing take*: a transaction or a script such as `SETNX` and `EXPIRE`, which renews the grant that refuses it.
 //!
 //! Each needs a ballot, so a few pollers would keep the holder from releasing its lock. Such a take therefore first leaves
-//! the record alone for some round trips. If another client writes it meanwhile, and it lasts for the take's ttl, the take
-//! has nothing left to change.
+//! the record alone for some round trips. If another client sets the same ttl meanwhile, it takes effect just after that
+//! write, and has nothing left to change.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl Execution<'_> {
         let was_written = self.patience.first_held.as_ref().is_some_and(|first| {
             first.grant() != latest.grant() || first.version() < latest.version() && state.is_chosen()
         });
-        if was_written && self.lasts_for_ttl(evaluated, state, (self.patience.began, read_at)) {
+        if was_written && self.has_same_ttl(evaluated, state, (self.patience.began, read_at)) {
             return Some(Ok(unchanged(evaluated.clone())));
         }
 
@@ -61,23 +61,33 @@ impl Execution<'_> {
             return None;
         }
 
-        // The grant may be newer than the take, which must not shorten it.
+        // The grant itself may have been written after the arrival.
         let arrived = self.code.arrived.unwrap_or(self.patience.began);
-        if self.lasts_for_ttl(evaluated, state, (arrived, read_at)) {
+        if self.has_same_ttl(evaluated, state, (arrived, read_at)) {
             return Some(Ok(unchanged(evaluated.clone())));
         }
-        if self.client.has_left() {
+
+        // A take is meant for no particular grant. But after a delay, it must not shorten a later one.
+        let was_delayed = self.patience.has_waited || !self.patience.precedence.is_prompt(self.patience.began);
+        let shortens =
+            matches!(evaluated.change, KeyChange::Renew(ms) if state.left() > Some(Duration::from_millis(ms)));
+        if self.client.has_left() || (was_delayed && shortens) {
             return Some(Err(OUTDATED));
         }
         self.patience.precedence.note_older(latest.clone());
         None
     }
 
-    /// Whether the grant lasts at least as long as if the renewal had run at `since`.
-    fn lasts_for_ttl(&self, evaluated: &Evaluated, state: &GrantState, (since, read_at): (Moment, Moment)) -> bool {
+    /// Whether the grant expires as if the renewal had run at some time between `since` and the read.
+    fn has_same_ttl(&self, evaluated: &Evaluated, state: &GrantState, (since, read_at): (Moment, Moment)) -> bool {
         let (KeyChange::Renew(asked_ms), Some(kept)) = (&evaluated.change, state.kept_for()) else { return false };
+        let asked = Duration::from_millis(*asked_ms);
         let left = kept.saturating_sub(self.coordinator.rules.drift.during(kept));
-        Duration::from_millis(*asked_ms) <= left + read_at.since(since)
+        let elapsed = read_at.since(since);
+
+        // A slow write gives its records four times its duration to spare.
+        let spare = Duration::from_millis(self.coordinator.margin_ms()) + 4 * elapsed;
+        asked <= left + elapsed && left <= asked + spare
     }
 }
 

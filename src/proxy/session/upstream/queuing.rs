@@ -52,7 +52,11 @@ impl UpstreamRelay {
         }
         if has_failed {
             if is_harmless && !is_held_back {
-                return self.queue_unchanged(request, patterns);
+                return match self.read_switches(patterns.clone(), &request, session) {
+                    Ok(Some(false)) => self.skip_doomed(),
+                    Ok(_) => self.queue_unchanged(request, patterns),
+                    Err(way) => way,
+                };
             }
             return if has_code && self.watched_pending().is_none() { Way::Adopted } else { self.skip_doomed() };
         }
