@@ -279,6 +279,27 @@ async fn a_delayed_del_spares_a_holder_that_has_overwritten_the_lock() {
 }
 
 #[tokio::test]
+async fn a_delayed_del_ends_a_lock_whose_value_had_changed_before() {
+    let stage = Stage::start().await;
+    let keys = [stage.taken(&stage.other).await, stage.taken(&stage.proxy).await];
+    let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
+    for (key, proxy) in keys.iter().zip([&stage.other, &stage.proxy]) {
+        assert_eq!(proxy.command(&["SET", key, "me too", "XX", "KEEPTTL"]).await, Value::ok());
+        client.send(&["DEL", key]).await;
+    }
+
+    // The connection's own change precedes its next command.
+    let own = stage.taken(&stage.proxy).await;
+    client.send(&["SET", &own, "me too", "XX", "KEEPTTL"]).await;
+    client.send(&["DEL", &own]).await;
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    stage.fleet[3].command(&["LPUSH", "jobs", "one"]).await;
+    let one = || Value::Integer(1);
+    assert_eq!(client.read_replies(5).await[1..], [one(), one(), Value::ok(), one()]);
+}
+
+#[tokio::test]
 async fn a_renewer_vouches_for_a_grant_whose_granter_has_gone() {
     let stage = Stage::start().await;
     let options = ProxyOptions::new(&stage.fleet.addresses()[..3]).set("upstream", stage.fleet[3].address());

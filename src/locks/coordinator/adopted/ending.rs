@@ -43,7 +43,7 @@ impl Coordinator {
         let last_write = self.adopted.last_writes.find(resource, self.clock.now());
         let take = last_write.filter(|last| last.record.grant() == latest.grant()).and_then(|last| match last.round {
             WriteRound::Take(round) => Some(round),
-            WriteRound::Accept(_) => None,
+            WriteRound::Accept(_) | WriteRound::Replace(_) => None,
         });
         Ending { resource, latest, left: left.unwrap_or(self.longest()), tombstone, take }
     }

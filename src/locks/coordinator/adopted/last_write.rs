@@ -6,15 +6,16 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::age::Subject;
 use super::proposal::{Proposal, Proposed, RevisionTally, Source};
 use super::recent::Entry;
 use super::renewing_take::is_due;
 use super::{Execution, Tried};
 use crate::adopt::Consulted;
 use crate::coordinator::acquire::round::AcquireRound;
-use crate::coordinator::{ClientPresence, ValidityWindow};
+use crate::coordinator::{ClientPresence, Coordinator, ValidityWindow};
 use crate::limits::ADOPTED_ACQUIRE_MS;
-use crate::lock::{AcquireVote, AdoptedRecord, GrantState, Moment, Quorum};
+use crate::lock::{AcquireVote, AdoptedRecord, GrantState, Moment, Quorum, Resource};
 use crate::primary::SingleRound;
 
 /// A record that this proxy has written on a quorum.
@@ -50,6 +51,8 @@ impl WriteTime {
 pub(super) enum WriteRound {
     Take(Arc<AcquireRound>),
     Accept(Arc<SingleRound<RevisionTally>>),
+    /// It has kept the expiry, which this proxy therefore knows only roughly.
+    Replace(Quorum),
 }
 
 impl LastWrite {
@@ -73,6 +76,7 @@ impl WriteRound {
         match self {
             Self::Take(round) => round.quorum,
             Self::Accept(round) => round.quorum,
+            Self::Replace(quorum) => *quorum,
         }
     }
 
@@ -83,8 +87,26 @@ impl WriteRound {
                 round.quorum.nodes().filter(|node| matches!(round.vote(*node), Some(AcquireVote::Granted))).count()
             }
             Self::Accept(round) => round.with(|votes| votes.applied.len()),
+            Self::Replace(_) => 0,
         };
         stored == self.quorum().total()
+    }
+}
+
+impl Coordinator {
+    /// Remembers a new version of a grant.
+    pub(super) fn note_write(
+        &self,
+        resource: &Resource,
+        record: AdoptedRecord,
+        window: ValidityWindow,
+        round: WriteRound,
+    ) {
+        let last_writes = &self.adopted.last_writes;
+        let has_same_holder = |last: &LastWrite| Subject::Grant.hash(&last.record) == Subject::Grant.hash(&record);
+        let previous = last_writes.find(resource, window.started).filter(has_same_holder);
+        let grant_time = previous.map_or(WriteTime::Before(window.started), |last| last.grant_time);
+        last_writes.insert(resource, LastWrite::new(record, window, round, grant_time), window.started);
     }
 }
 
@@ -95,7 +117,8 @@ impl Execution<'_> {
         let resource = &self.code.resource;
         let now = coordinator.clock.now();
         let left_ms = last.window.validity(now).map_or(0, crate::lock::Validity::as_millis);
-        if left_ms <= ADOPTED_ACQUIRE_MS || last.round.quorum() != coordinator.quorum() {
+        let knows_expiry = !matches!(last.round, WriteRound::Replace(_));
+        if !knows_expiry || left_ms <= ADOPTED_ACQUIRE_MS || last.round.quorum() != coordinator.quorum() {
             return Ok(None);
         }
         let state = GrantState::assumed(&last.record, Duration::from_millis(left_ms), last.round.quorum());

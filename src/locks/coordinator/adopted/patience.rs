@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::age::Subject;
 use super::{Execution, LastWrite, Served, Unserved};
-use crate::adopt::{HeldKey, KeyChange, LockCode};
+use crate::adopt::{Evaluated, HeldKey, KeyChange, LockCode};
 use crate::coordinator::keeping::extend::Widening;
 use crate::coordinator::reads::Records;
 use crate::coordinator::tombstones::Confirmations;
@@ -210,15 +210,18 @@ impl Execution<'_> {
         client.pipeline.read_at.store(read_at.as_micros(), Ordering::Relaxed);
         client.pipeline.ended_at.store(self.coordinator.clock.now().as_micros(), Ordering::Relaxed);
 
-        match served {
-            Ok(Served { lock: Some(lock), .. }) => {
-                if let Some(record) = AdoptedRecord::of_token(lock.record()) {
-                    let last_writes = &self.coordinator.adopted.last_writes;
-                    last_writes.update(&self.code.resource, &record, |last| last.client = Arc::downgrade(client));
-                }
+        let last_writes = &self.coordinator.adopted.last_writes;
+        let written = match served {
+            Ok(Served { lock: Some(lock), .. }) => AdoptedRecord::of_token(lock.record()),
+            Ok(Served { evaluated: Evaluated { change: KeyChange::Overwrite(value, None), .. }, .. }) => {
+                let last = last_writes.find(&self.code.resource, self.coordinator.clock.now());
+                last.map(|last| last.record).filter(|record| record.value() == value)
             }
-            Ok(_) => {}
-            Err(_) => self.note_failed_take(),
+            Ok(_) => None,
+            Err(_) => return self.note_failed_take(),
+        };
+        if let Some(record) = written {
+            last_writes.update(&self.code.resource, &record, |last| last.client = Arc::downgrade(client));
         }
     }
 

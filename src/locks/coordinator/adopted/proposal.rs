@@ -14,11 +14,10 @@ use futures_util::future::OptionFuture;
 use tokio::time::sleep;
 
 use super::Unserved;
-use super::age::Subject;
 use super::doubt::Unconfirmed;
 use super::ending::Ending;
 use super::expiry::{AdoptedLock, Expiry};
-use super::last_write::{LastWrite, WriteRound, WriteTime};
+use super::last_write::WriteRound;
 use super::patience::Answers;
 use super::watch::Notified;
 use crate::backoff::Backoff;
@@ -232,8 +231,12 @@ impl Coordinator {
             Proposal::WriteValue(value) => {
                 let found = latest.promising(ballot);
                 let record = latest.written(&value, ballot);
-                let replaced = self.replace(resource, &found, &record, basis).await;
-                replaced.map_or_else(|reason| Proposed::unknown(reason, record, None), |()| Proposed::Chosen(None))
+                let window = self.window(self.clock.now(), unchanged_ttl);
+                if let Err(reason) = self.replace(resource, &found, &record, basis).await {
+                    return Ok(Proposed::unknown(reason, record, None));
+                }
+                self.note_write(resource, record, window, WriteRound::Replace(state.quorum()));
+                Proposed::Chosen(None)
             }
             Proposal::Release => {
                 let ending = self.ending(resource, latest, state.kept_for(), ballot == 1);
@@ -290,11 +293,7 @@ impl Coordinator {
         match self.accept(resource, &record, |_| expiry.ttl, basis).await {
             Ok(Some(round)) => {
                 let renewed_on = round.with(|votes| votes.applied);
-                let previous = self.adopted.last_writes.find(resource, window.started);
-                let previous = previous.filter(|it| Subject::Grant.hash(&it.record) == Subject::Grant.hash(&record));
-                let grant_time = previous.map_or(WriteTime::Before(window.started), |it| it.grant_time);
-                let last = LastWrite::new(record.clone(), window, WriteRound::Accept(round), grant_time);
-                self.adopted.last_writes.insert(resource, last, window.started);
+                self.note_write(resource, record.clone(), window, WriteRound::Accept(round));
                 self.finish_renewal(resource, record, renewed_on, (window, expiry)).await
             }
             Ok(None) => Proposed::Lost,
