@@ -247,7 +247,9 @@ async fn a_blocked_adopted_lock_is_listed_and_can_be_broken() {
     let lock = Held::take(&set.proxies[0], LOCKS[5]).await;
     set.fleet[2].del(lock.name).await;
     set.lose_data(0).await;
-    let [holder] = &set.holders().await[..] else { panic!("one holder") };
+    let holders = set.holders().await;
+    let records = join_all(set.fleet.iter().map(|server| server.get(lock.name))).await;
+    let [holder] = &holders[..] else { panic!("listed: {holders:?}, stored: {records:?}") };
     assert_eq!(set.proxies[1].command(&["RBREAK", lock.name, holder]).await, Value::Integer(1));
     assert_eq!(set.fleet.holding(lock.name).await, 0);
 }
