@@ -207,14 +207,18 @@ impl Stage {
     /// Two primaries pause for 9 s across a renewal. A minute later, the locks are still held. From 3.44 on, 150 locks
     /// take two calls of the watchdog, and half of them are on the upstream.
     async fn paused_majority(&mut self) -> Outcome {
-        let began = Instant::now();
         let count = if self.version == "4" { 150 } else { 4 };
         let locks: Vec<_> =
             (0..count).map(|number| format!("plain {}:{number}", ["lock", "relayed"][number % 2])).collect();
+
+        // The watchdog's interval begins with the first lock, which a cold JVM takes seconds late.
+        let mut began = None;
         for lock in &locks {
             self.expect(lock, "a1 lock LOCK -> done").await?;
+            began.get_or_insert_with(Instant::now);
         }
-        sleep((2 * RENEWAL_INTERVAL).saturating_sub(began.elapsed() + Duration::from_secs(3))).await;
+        let elapsed = began.map_or(Duration::ZERO, |began| began.elapsed());
+        sleep((2 * RENEWAL_INTERVAL).saturating_sub(elapsed + Duration::from_secs(3))).await;
         self.servers.primaries.iter_mut().take(2).for_each(Server::pause);
         sleep(Duration::from_secs(9)).await;
         self.servers.primaries.iter_mut().take(2).for_each(Server::resume);
