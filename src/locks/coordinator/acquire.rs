@@ -143,7 +143,7 @@ impl Coordinator {
                 },
                 Decided::Held if request.kind.is_fenced() => {
                     // A refused attempt raises the counter too. Clients that poll would keep outbidding a distant winner.
-                    self.hints.read_first.insert(hints::hash_keys([request.resource()]));
+                    self.hints.note_refused(&request.resources);
                     false
                 }
                 Decided::Granted(_) | Decided::Held => false,

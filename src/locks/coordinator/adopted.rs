@@ -67,7 +67,6 @@ use self::take::TakeOutcome;
 use self::unconfirmed::{Fallback, Rivalry};
 use super::acquire::Decided;
 use super::acquire::contest::{Contest, Rounds};
-use super::acquire::hints::hash_keys;
 use super::reads::Records;
 use super::reporting::holds::Releaser;
 use super::retry::MembershipBackoff;
@@ -414,7 +413,7 @@ impl<'a> Execution<'a> {
         let resource = &self.code.resource;
         self.check_doubt(None)?;
         self.guard = None;
-        coordinator.hints.read_first.remove(hash_keys([resource]));
+        coordinator.hints.note_free(std::slice::from_ref(resource));
         if self.taking.rivalry == Rivalry::MetHolder {
             self.taking.rivalry = Rivalry::Lost;
         }

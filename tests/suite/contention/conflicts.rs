@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use support::{Fleet, Kind, Proxy, ProxyOptions, eventually};
 
 use super::{Contender, PERMIT, PLAIN, SEVERAL, counted, one_site};
-use crate::common::{LONGEST_TTL, PROXY, admin_address, get_until, granted, patient, start};
+use crate::common::{LONGEST_TTL, PROXY, admin_address, get_until, granted, patient, settled, start};
 
 /// Starts a holder and a waiter for `job`, and waits until `other` knows of that waiter.
 async fn standby(proxy: &Proxy, form: &str, other: &Proxy) -> [Contender; 2] {
@@ -28,6 +28,32 @@ async fn a_waiting_rmlock_leaves_its_free_key_and_the_permits_to_others() {
         Contender::holder(proxy, PLAIN, "job:2").await.release().await;
         Contender::holder(proxy, PERMIT, "job").await.release().await;
     }
+}
+
+/// Each attempt would block the free key for a round trip, and a stream of them would pass for holders.
+#[tokio::test]
+async fn refused_rmlocks_stop_writing_to_their_free_key() {
+    let mut sites = one_site().await;
+    sites.add_proxies(PROXY, 1, |options| options).await;
+    let proxy = &sites.proxies[0];
+    let holder = Contender::holder(proxy, PLAIN, "held").await;
+    let ask = async |third: &str| {
+        let reply = proxy.command(&["RMLOCK", "3", "free", "held", third, LONGEST_TTL]).await;
+        settled(proxy).await;
+        reply
+    };
+    assert!(ask("first").await.is_null());
+
+    let withdrawals = proxy.counter("withdrawals_sent").await;
+    assert!(withdrawals > 0);
+    for third in ["second", "third", "fourth"] {
+        assert!(ask(third).await.is_null());
+        Contender::holder(proxy, PLAIN, "free").await.release().await;
+    }
+    assert_eq!(proxy.counter("withdrawals_sent").await, withdrawals);
+
+    holder.release().await;
+    granted(&ask("last").await);
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use xxhash_rust::xxh64::xxh64;
 
-use super::hints::hash_keys;
+use super::hints::{hash_key, hash_keys};
 use super::rivals::{Entrant, Winner};
 use super::round::AcquireRound;
 use super::{Attempt, Decided};
@@ -97,8 +97,8 @@ impl Coordinator {
     /// Returns the result of an attempt that `round` has found held or split.
     pub(crate) fn refusal(&self, attempt: &Attempt, round: &AcquireRound, verdict: AcquireVerdict) -> Decided {
         if verdict == AcquireVerdict::Held {
-            let keys = hash_keys(attempt.keys().map(|key| &key.resource));
-            attempt.keys().for_each(|key| key.round.hint_if_stored(&self.hints, keys));
+            let has_several = !attempt.more_keys.is_empty();
+            attempt.keys().for_each(|key| key.round.hint_if_stored(&self.hints, hash_key(&key.resource, has_several)));
             // Only a key of another type refuses a reader in that way.
             let is_proven = round.holder().map_or(attempt.token.is_shared(), |record| self.is_granted(&record));
             if is_proven || self.rules.limits_attempts() {
@@ -190,7 +190,7 @@ impl Coordinator {
             let (RaceStep::Attempt(delay) | RaceStep::Read(delay)) = step else {
                 // Further attempts would get in the way of the holder's rescue.
                 if !self.rules.limits_attempts() {
-                    self.hints.read_first.insert(hash_keys(request.resources.iter()));
+                    self.hints.note_refused(&request.resources);
                 }
                 return Some(Decided::Held);
             };
@@ -265,7 +265,7 @@ impl Coordinator {
 
     /// Whether the request is to [read first](super::hints::Hints::read_first).
     pub(crate) fn reads_first(&self, request: &AcquireRequest) -> bool {
-        self.hints.read_first.contains(hash_keys(request.resources.iter()))
+        self.hints.reads_first(&request.resources)
     }
 
     /// Reads the request's keys, and returns whether that shows a reason to refuse it.
@@ -290,7 +290,7 @@ impl Coordinator {
             self.read_for(contest, request).await == RaceStep::Refuse
         };
         if !is_taken {
-            self.hints.read_first.remove(hash_keys(request.resources.iter()));
+            self.hints.note_free(&request.resources);
         }
         is_taken
     }

@@ -15,9 +15,9 @@ pub(crate) struct Hints {
     /// Semaphores of which at least half of the permits are free. Trying a random one without a read then saves more
     /// round trips than it wastes.
     pub(crate) mostly_free: HashCache,
-    /// Requests that were refused, but left a record on some primary. Their retries read first, since such records
-    /// keep the holder's from being repaired. So do those with FENCE.
-    pub(crate) read_first: HashCache,
+    /// The keys on which a refused request has left a record. Further requests for them read first, since
+    /// such records keep the holder's from being repaired, or block an RMLOCK's free keys. So do those with FENCE.
+    pub(super) read_first: HashCache,
     /// Records that have outlived their attempt.
     pub(crate) lasting: HashCache,
     pub(super) races: Arc<Races>,
@@ -25,6 +25,18 @@ pub(crate) struct Hints {
 }
 
 impl Hints {
+    pub(crate) fn reads_first(&self, resources: &[Resource]) -> bool {
+        hash_each_key(resources).any(|key| self.read_first.contains(key))
+    }
+
+    pub(crate) fn note_refused(&self, resources: &[Resource]) {
+        hash_each_key(resources).for_each(|key| self.read_first.insert(key));
+    }
+
+    pub(crate) fn note_free(&self, resources: &[Resource]) {
+        hash_each_key(resources).for_each(|key| self.read_first.remove(key));
+    }
+
     /// Handles another proxy's answer that it has granted an RMLOCK with this record.
     pub(crate) fn learn_of_grant(&self, record: u64) {
         self.lasting.insert(record);
@@ -75,4 +87,13 @@ impl HashCache {
 /// Hashes a request's keys, in any order. All proxies compute the same value.
 pub(crate) fn hash_keys<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> u64 {
     resources.into_iter().fold(0, |hash, resource| hash ^ xxh64(resource.as_bytes(), 0))
+}
+
+/// Hashes a key for [`Hints::read_first`]. That an RMLOCK was refused says nothing about a request for one of its keys alone.
+pub(super) fn hash_key(resource: &Resource, is_one_of_several: bool) -> u64 {
+    xxh64(resource.as_bytes(), is_one_of_several.into())
+}
+
+fn hash_each_key(resources: &[Resource]) -> impl Iterator<Item = u64> {
+    resources.iter().map(|resource| hash_key(resource, resources.len() > 1))
 }

@@ -161,7 +161,7 @@ impl Coordinator {
             let is_first = std::mem::take(&mut is_first);
             if seen.is_free(number, self.quorum()) {
                 // A second read would only let later requests get there first.
-                self.hints.read_first.remove(hash_keys([permit.resource()]));
+                self.hints.note_free(&permit.resources);
             }
             let decided = self.contend_for_permit(&permit, is_first, client).await;
             if matches!(decided, Decided::Granted(_)) && seen.stays_mostly_free() {

@@ -263,10 +263,10 @@ impl AcquireRound {
         self.state.with(|state| state.core.vote(node).filter(|_| !state.skipped.contains(node)))
     }
 
-    /// Makes further requests for `keys` [read first](Hints::read_first) if any primary grants this refused attempt.
-    pub(crate) fn hint_if_stored(&self, hints: &Arc<Hints>, keys: u64) {
+    /// Makes further requests for `key` [read first](Hints::read_first) if any primary grants this refused attempt.
+    pub(crate) fn hint_if_stored(&self, hints: &Arc<Hints>, key: u64) {
         self.state.with(|state| {
-            state.hint = Some((Arc::clone(hints), keys));
+            state.hint = Some((Arc::clone(hints), key));
             state.poll_hint();
         });
     }
@@ -342,8 +342,8 @@ impl AcquireRound {
 impl AcquireState {
     #[inline]
     fn poll_hint(&mut self) {
-        if let Some((hints, keys)) = self.hint.take_if(|_| !self.core.granted().is_empty()) {
-            hints.read_first.insert(keys);
+        if let Some((hints, key)) = self.hint.take_if(|_| !self.core.granted().is_empty()) {
+            hints.read_first.insert(key);
         }
     }
 

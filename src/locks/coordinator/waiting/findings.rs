@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 
 use crate::coordinator::acquire::Attempt;
 use crate::coordinator::acquire::contest::Rounds;
-use crate::coordinator::acquire::hints::hash_keys;
 use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::QUEUES_SCANNED;
@@ -51,7 +50,7 @@ impl Coordinator {
         let findings: Vec<_> =
             reads.iter().map(|(seen, quorum)| finding(seen, *quorum, request, self.clock.now())).collect();
         if findings.iter().all(|finding| matches!(finding, Finding::Free)) {
-            self.hints.read_first.remove(hash_keys(request.resources.iter()));
+            self.hints.note_free(&request.resources);
         }
         findings
     }
