@@ -497,3 +497,19 @@ async fn a_record_that_another_proxy_has_changed_is_read_again() {
     settled(&stage.proxy).await;
     no_primary_holds(&stage.fleet, &key).await;
 }
+
+#[tokio::test]
+async fn a_delayed_del_ends_a_lock_with_a_long_name_and_value() {
+    let stage = Stage::start().await;
+    let long = "x".repeat(4_000);
+    let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
+    for proxy in [&stage.proxy, &stage.other] {
+        let key = lock() + &long;
+        assert_eq!(take(proxy, &key, &long).await, Value::ok());
+        client.send(&["DEL", &key]).await;
+    }
+    assert!(client.is_quiet_for(STALL / 2).await);
+
+    stage.fleet[3].command(&["LPUSH", "jobs", "one"]).await;
+    assert_eq!(client.read_replies(3).await[1..], [Value::Integer(1), Value::Integer(1)]);
+}

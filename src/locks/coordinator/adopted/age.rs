@@ -24,7 +24,7 @@ use super::last_write::WriteTime;
 use crate::adopt::holder_in;
 use crate::coordinator::Coordinator;
 use crate::coordinator::acquire::hints::HashCache;
-use crate::limits::{ADOPTED_CACHED_BYTES, ADOPTION_MESSAGES, RECONNECT_MAX};
+use crate::limits::{ADOPTION_MESSAGES, RECONNECT_MAX};
 use crate::lock::{AdoptedRecord, Moment, Precedence, Resource};
 
 /// Several proxies may answer, each through every primary. A question whose answer is dropped is repeated.
@@ -144,7 +144,7 @@ impl Coordinator {
             return self.adopted.age_queries.open.get(&id)?.try_send(answer).ok();
         }
 
-        let resource = Resource::new(words.next()?, ADOPTED_CACHED_BYTES).ok()?;
+        let resource = Resource::new(words.next()?, usize::MAX).ok()?;
         let written = self.written_at(&resource, content)?;
         let kind = if matches!(written, WriteTime::At(_)) { "age" } else { "age+" };
         let age = now.since(written.latest());

@@ -48,7 +48,7 @@ impl<T: Entry> Recent<T> {
         }
         by_name.remove(resource);
         let size = resource.as_bytes().len() + entry.record().as_bytes().len();
-        if by_name.len() < ADOPTED_CACHED && size <= ADOPTED_CACHED_BYTES {
+        if by_name.len() < ADOPTED_CACHED / size.div_ceil(ADOPTED_CACHED_BYTES) {
             by_name.insert(resource.clone(), (entry, now));
         }
     }
