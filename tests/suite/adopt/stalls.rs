@@ -513,3 +513,23 @@ async fn a_delayed_del_ends_a_lock_with_a_long_name_and_value() {
     stage.fleet[3].command(&["LPUSH", "jobs", "one"]).await;
     assert_eq!(client.read_replies(3).await[1..], [Value::Integer(1), Value::Integer(1)]);
 }
+
+/// Its client may have given up, and the lock then stays until it expires.
+#[tokio::test]
+async fn a_freeze_during_a_take_does_not_widen_the_margin() {
+    let stage = Stage::start().await;
+    let key = lock();
+    stage.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
+    let mut client = stage.send(&["SET", &key, "me", "NX", "PX", "20000"]).await;
+    eventually(async || stage.fleet.holding(&key).await == 3, "every primary to have the lock").await;
+
+    stage.proxy.pause();
+    stage.heal();
+    assert!(client.is_quiet_for(2 * STALL).await);
+    stage.proxy.resume();
+
+    assert_eq!(client.read_reply().await, Value::ok());
+    let left = Duration::from_millis(stage.fleet[0].pttl(&key).await.try_into().expect("it expires"));
+
+    assert!(left < Duration::from_secs(20) + 4 * STALL, "{left:?}");
+}

@@ -108,6 +108,10 @@ pub(super) fn about_to_expire(state: &GrantState) -> Option<Duration> {
     Some(left + Duration::from_millis(1))
 }
 
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 impl Coordinator {
     /// Returns the longest ttl that a client may request for an adopted lock, in milliseconds. This is `max_ttl`, or
     /// slightly less if `node_timeout_ms` is too short to cover the time allowed for acquiring the lock.
@@ -148,8 +152,7 @@ impl Coordinator {
     /// Converts the records' remaining ttl into the ttl that clients see, by subtracting the allowances for clock drift
     /// and for acquiring the lock.
     pub(super) fn usable_ms(&self, left: Option<Duration>) -> u64 {
-        let left_ms = u64::try_from(left.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
-        self.rules.drift.left_of(left_ms, ADOPTED_ACQUIRE_MS)
+        self.rules.drift.left_of(millis(left.unwrap_or_default()), ADOPTED_ACQUIRE_MS)
     }
 
     /// Returns the ttl that clients see for a grant.
@@ -208,6 +211,17 @@ impl Coordinator {
         }
     }
 
+    /// Returns the margin after a write that `started` too long ago. Prolonging takes about as long again, and so may the reply.
+    fn next_margin_ms(&self, started: Moment, now: Moment, extensions: usize) -> u64 {
+        // One stall of this process does not predict another. Its client has often given up, and would leave the lock blocked.
+        let resumed = self.stalls.resumed(now).filter(|resumed| extensions == 0 && started < *resumed);
+        let margin_ms = match resumed {
+            Some(resumed) => millis(4 * now.since(resumed)).max(self.margin_ms()),
+            None => millis(now.since(started)).saturating_mul(4),
+        };
+        margin_ms.min(ADOPTED_MARGIN_MAX_MS)
+    }
+
     /// Extends the lock's records if writing them was slow, so that the client still gets its whole ttl. This repeats
     /// for as long as the margin can grow. Returns `None` if another client has renewed or released the lock meanwhile,
     /// so that its expiry no longer applies.
@@ -219,7 +233,7 @@ impl Coordinator {
         let is_whole = loop {
             // One reading decides. If the proxy is descheduled after it, the session calls again before it writes.
             let now = self.clock.now();
-            let taken_ms = u64::try_from(now.since(lock.window.started).as_millis()).unwrap_or(u64::MAX);
+            let taken_ms = millis(now.since(lock.window.started));
             let is_whole = lock.is_whole(now);
             let is_exhausted = extensions >= ADOPTED_EXTENSIONS;
             if is_whole && (is_exhausted || Duration::from_millis(taken_ms) <= lock.spare() / 2) {
@@ -228,8 +242,7 @@ impl Coordinator {
             let Some(record) = AdoptedRecord::of_token(lock.grant.token()) else {
                 break is_whole;
             };
-            // Prolonging takes about as long again, and so may the reply.
-            let spare_ms = taken_ms.saturating_mul(4).min(ADOPTED_MARGIN_MAX_MS);
+            let spare_ms = self.next_margin_ms(lock.window.started, now, extensions);
             let ttl = Ttl::clamped(self.rules.drift.life_for(expiry.asked_ms, spare_ms)).min(expiry.longest);
             if is_exhausted && ttl <= lock.window.ttl {
                 break false;
