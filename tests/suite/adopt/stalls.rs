@@ -530,6 +530,5 @@ async fn a_freeze_during_a_take_does_not_widen_the_margin() {
 
     assert_eq!(client.read_reply().await, Value::ok());
     let left = Duration::from_millis(stage.fleet[0].pttl(&key).await.try_into().expect("it expires"));
-
     assert!(left < Duration::from_secs(20) + 4 * STALL, "{left:?}");
 }
