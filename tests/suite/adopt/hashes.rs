@@ -228,15 +228,16 @@ async fn the_load_of_waiters_does_not_grow_with_their_number() {
         assert!(waiters[0].call(&attempt).await.integer() > 0);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let (reads, took) = timed(async {
+
+    // If a member is silent for 100 ms, each attempt also reads for an early rescue. A wave without that must share its reads.
+    let shares_reads = async || {
         let before = fleet[0].calls("pttl").await;
-        for _ in 0..3 {
-            assert!(join_all(waiters.iter_mut().map(|it| it.call(&attempt))).await.iter().all(|it| it.integer() > 0));
-        }
-        fleet[0].calls("pttl").await - before
-    })
-    .await;
-    assert!(u128::from(reads) <= 3 + took.as_millis() / 90, "{reads} reads in {took:?}");
+        let (replies, took) = timed(join_all(waiters.iter_mut().map(|it| it.call(&attempt)))).await;
+        assert!(replies.iter().all(|it| it.integer() > 0));
+        u128::from(fleet[0].calls("pttl").await - before) <= 2 + took.as_millis() / 90
+    };
+    eventually(shares_reads, "a wave of attempts with about ten reads a second").await;
+
     assert!(enter(&proxy, &key, "me").await.is_null());
     assert_eq!(other.command(&["DEL", &key]).await, Value::Integer(1));
     assert!(waiters[0].call(&attempt).await.is_null(), "no refusal rests on an earlier read");
