@@ -28,8 +28,8 @@ pub const ADOPTION_MESSAGES: usize = 4_096;
 pub const ADOPTED_MARGIN_MAX_MS: u64 = 10_000;
 /// Maximum number of adopted locks whose record a proxy remembers.
 pub const ADOPTED_CACHED: usize = 65_536;
-/// Up to this size of its name and record, in bytes, a lock is remembered until that number is reached. A larger one needs a
-/// cache that is emptier in proportion.
+/// The size of a lock's name and record, in bytes, that `ADOPTED_CACHED` allows for. A lock of twice that size is remembered
+/// only while the cache is less than half full, and so on.
 pub const ADOPTED_CACHED_BYTES: usize = 512;
 /// The longest pause between the reads that the waiters for a hash lock share.
 pub const WAITER_READ_INTERVAL: Duration = Duration::from_millis(100);
