@@ -9,6 +9,8 @@
 //! - A client's transaction is discarded at its first request on pending keys, and is queued again from a [`Journal`].
 //! - `DISCARD` would end the client's own `WATCH`, so a client that has one gets the switch's before its `MULTI`.
 
+use std::iter::once;
+
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::journal::Journal;
@@ -57,6 +59,11 @@ impl Occasion {
     fn begins(self) -> bool {
         self != Self::Multi
     }
+
+    /// Returns the position of the first `EXISTS` in the exchange, which follows `DISCARD` and `WATCH`.
+    fn first_read(self, patterns: &[Bytes]) -> usize {
+        usize::from(self.discards()) + usize::from(!patterns.is_empty())
+    }
 }
 
 /// Pipelined requests of the proxy, whose replies are handled together.
@@ -69,7 +76,7 @@ pub(super) struct Exchange {
 
 #[derive(Debug)]
 enum Purpose {
-    /// `WATCH` and `EXISTS` for each pattern's switch, between the occasion's `DISCARD` and `MULTI`.
+    /// A `WATCH` of the patterns' switches and an `EXISTS` of each, between the occasion's `DISCARD` and `MULTI`.
     Watching(Occasion, Vec<Bytes>),
     /// The end of a transaction that stays empty. The client gets this error, or else its request is routed again.
     Abandoning(Option<BytesMut>),
@@ -202,11 +209,17 @@ impl UpstreamRelay {
         if discards {
             self.send_for_exchange(&[b"DISCARD"]);
         }
-        // One key at a time, since the upstream may have hash slots.
-        for switch in patterns.iter().map(|pattern| switch_key(pattern)) {
-            self.send_for_exchange(&[b"WATCH", &switch]);
-            self.send_for_exchange(&[b"EXISTS", &switch]);
+
+        // A single WATCH, since Dragonfly runs pipelined ones in parallel, which can crash it.
+        let switches: Vec<_> = patterns.iter().map(|pattern| switch_key(pattern)).collect();
+        if !switches.is_empty() {
+            let watch: Vec<&[u8]> = once(&b"WATCH"[..]).chain(switches.iter().map(|switch| &switch[..])).collect();
+            self.send_for_exchange(&watch);
         }
+        for switch in &switches {
+            self.send_for_exchange(&[b"EXISTS", switch]);
+        }
+
         // Those commands have used it up.
         let caching = self.pending_keys().caching;
         if let Some(choice) = caching {
@@ -217,7 +230,8 @@ impl UpstreamRelay {
             self.send_for_exchange(&[b"MULTI"]);
         }
 
-        let count = usize::from(discards) + 2 * patterns.len() + usize::from(caching.is_some()) + usize::from(begins);
+        let count =
+            occasion.first_read(&patterns) + patterns.len() + usize::from(caching.is_some()) + usize::from(begins);
         self.await_exchange(Purpose::Watching(occasion, patterns), count);
     }
 
@@ -261,13 +275,13 @@ impl UpstreamRelay {
             self.lines.has_written(line);
         }
 
-        let reads = replies.iter().skip(usize::from(occasion.discards()) + 1).step_by(2);
+        let reads = replies.iter().skip(occasion.first_read(patterns));
         for (pattern, _) in patterns.iter().zip(reads).filter(|(_, read)| &read[..] == b":1\r\n") {
             service.switches.note_switched(pattern);
         }
 
         // If CLIENT CACHING is refused, so was the client's.
-        let watching = replies.iter().take(usize::from(occasion.discards()) + 2 * patterns.len());
+        let watching = replies.iter().take(occasion.first_read(patterns) + patterns.len());
         let error = watching.chain(replies.last().filter(|_| occasion.begins())).find(|reply| is_error(reply));
         let watch = if error.is_some() { SwitchWatch::Refused } else { SwitchWatch::Active };
         let has_discarded = replies.first().is_some_and(|reply| !is_error(reply));

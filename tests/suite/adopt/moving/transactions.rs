@@ -103,6 +103,21 @@ async fn all_commands_on_a_held_lock_run_on_the_upstream_or_none() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+/// Dragonfly runs a connection's pipelined `WATCH`es in parallel, which corrupts its memory.
+#[tokio::test]
+async fn one_watch_covers_the_switches_of_all_patterns() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(relaying(&fleet).set("adopt_pending", "lock:*,mutex:*,guard:*")).await;
+
+    run(&proxy, "MULTI; SET lock:a me NX PX 50000; INCR visits; EXEC").await;
+    assert_eq!(fleet[3].calls("watch").await, 1);
+
+    // The client's own is the second.
+    run(&proxy, "WATCH visits; MULTI; INCR visits; EXEC").await;
+    assert_eq!(fleet[3].calls("watch").await, 3);
+    assert_eq!(fleet[3].command(&["GET", "visits"]).await, Value::bulk("2"));
+}
+
 #[tokio::test]
 async fn a_watched_transaction_publishes_only_if_it_runs() {
     let fleet = Fleet::start(Kind::any(), 4).await;
