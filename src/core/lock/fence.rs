@@ -6,13 +6,16 @@
 //! 1. Every request that can produce a vote (the SET, a take-over) is followed by raise(F), with F taken from the fence
 //!    clock. The grant needs a quorum of primaries *each of which both granted the lock and accepted F*. F is then the
 //!    fencing token. This takes one round trip.
-//! 2. If the lock is won but too few primaries accepted F, a larger number F' = max(clock, every number seen) + 2^k ms
-//!    is chosen. raise(F') is sent to every primary that granted the lock, including those that grant it later,
-//!    followed by a read that checks that the record still belongs to this attempt. A primary counts if it accepted F'
-//!    and still had the record. This is repeated with the next k, at most [`FENCE_RETRIES`] times, but only after a
-//!    reply has shown a counter of at least F'. A primary that has merely not replied is waited for, and so are
-//!    primaries that have not voted yet, as long as they could complete the quorum. If a slow primary completes the
-//!    quorum for F in the meantime, F is used.
+//! 2. If the lock is won but too few primaries accepted F, the next number F' above the clock and every number seen is
+//!    chosen. raise(F') is sent to every primary that granted the lock, including those that grant it later, followed by
+//!    a read that checks that the record still belongs to this attempt. A primary counts if it accepted F' and still had
+//!    the record. A primary that has merely not replied is waited for, and so are primaries that have not voted yet, as
+//!    long as they could complete the quorum. If a slow primary completes the quorum for F in the meantime, F is used.
+//! 3. Refused attempts raise the counters too. If a reply shows that one has outbid F', step 2 is repeated with a margin
+//!    of 2^k ms, at most [`FENCE_RETRIES`] times.
+//!
+//! The clock stands in for a counter that is lost, so the numbers must not run ahead of it. Step 2 therefore adds only
+//! 1 µs to a counter: with more, a busy lock would need step 2 for every grant, and gain on the clock with each.
 //!
 //! # Why the later of two grants has the larger number
 //!
@@ -34,6 +37,8 @@
 //! accept b before or during the lifetime of A's record. If a majority *of the granting primaries* were enough, the two
 //! sets of acceptances need not overlap: with five primaries, A is granted by 1, 2, 3 and accepted by 1 and 2, and B is
 //! granted by 3, 4, 5. Without the read, a grant that was taken over could end up with the larger number.
+
+use core::time::Duration;
 
 use super::tally::{NodeId, NodeSet, Quorum};
 use crate::limits::{FENCE_RETRIES, PRIMARIES};
@@ -107,6 +112,8 @@ pub enum FenceStep {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Fence {
     quorum: Quorum,
+    /// The fence clock when the attempt began.
+    began: FenceNumber,
     /// For each primary, the fencing number that was proposed to it together with the latest request to store the
     /// attempt's token.
     raised: [FenceNumber; PRIMARIES],
@@ -122,7 +129,7 @@ pub struct Fence {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Retry {
     number: FenceNumber,
-    /// Number of earlier retries with a larger fencing number. The increment doubles with each.
+    /// Number of earlier retries with a larger fencing number. The margin doubles with each.
     step: u32,
     sent: NodeSet,
     replied: NodeSet,
@@ -137,7 +144,12 @@ impl Fence {
     /// Creates the fencing state for a lock attempt that is about to be sent to all primaries. `clock` is the first
     /// number proposed as the fencing token, taken from the current time.
     pub fn new(quorum: Quorum, clock: FenceNumber) -> Self {
-        Self { quorum, raised: [clock; PRIMARIES], accepted: NodeSet::EMPTY, largest: clock, retry: None }
+        Self { quorum, began: clock, raised: [clock; PRIMARIES], accepted: NodeSet::EMPTY, largest: clock, retry: None }
+    }
+
+    /// Records that the attempt has taken this long, so that a retry exceeds the numbers that rivals have sent since.
+    pub fn handle_elapsed(&mut self, elapsed: Duration) {
+        self.observe(u32::try_from(elapsed.as_micros()).ok().and_then(|micros| self.began.plus(micros.into())));
     }
 
     /// Returns the fencing number to propose after a take-over on `nodes`.
@@ -219,7 +231,8 @@ impl Fence {
     }
 
     fn start_retry(&mut self, step: u32, granted: NodeSet) -> FenceStep {
-        let Some(number) = self.largest.plus(1_000 << step) else { return FenceStep::Failed };
+        let margin = if step == 0 { 1 } else { 1_000 << step };
+        let Some(number) = self.largest.plus(margin) else { return FenceStep::Failed };
         self.largest = number;
         self.retry = Some(Retry {
             number,

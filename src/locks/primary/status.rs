@@ -150,7 +150,12 @@ struct LinkDetails {
     shortest: Duration,
     /// The primary's clock minus the proxy's, in microseconds; `None` until the primary's clock has been read.
     clock_ahead: Option<i128>,
+    /// The latest time that the primary's clock has ever shown, in microseconds.
+    latest_reading: u64,
 }
+
+/// By how much a clock reading in whole milliseconds can be behind. Dragonfly also reads it when a batch starts.
+const COARSE_LAG_MICROS: i128 = 2_000;
 
 impl Status {
     pub(crate) fn new(now: Moment) -> Self {
@@ -164,6 +169,7 @@ impl Status {
                 measured: 0,
                 shortest: Duration::ZERO,
                 clock_ahead: None,
+                latest_reading: 0,
             }),
             operations: Counter::default(),
             unknown: Counter::default(),
@@ -216,9 +222,23 @@ impl Status {
     }
 
     /// Records that the server's clock showed `micros` of Unix time at some point between `asked` and `answered`.
+    ///
+    /// The estimate moves only as far as the reading refutes it. If it followed each reading, an uneven round trip would
+    /// set it back, and the next fencing token would need a second round.
     pub(crate) fn read_clock(&self, micros: u64, asked: Moment, answered: Moment) {
-        let middle = i128::midpoint(asked.as_micros().into(), answered.as_micros().into());
-        self.with(|seen| seen.clock_ahead = Some(i128::from(micros) - middle));
+        let ahead_at = |moment: Moment| i128::from(micros) - i128::from(moment.as_micros());
+        let (least, most) = (ahead_at(answered), ahead_at(asked));
+        let lag = if micros.is_multiple_of(1_000) { COARSE_LAG_MICROS } else { 0 };
+
+        self.with(|seen| {
+            let estimate = seen.clock_ahead.unwrap_or(i128::midpoint(least, most));
+            seen.clock_ahead = Some(estimate.min(most + lag).max(least));
+            seen.latest_reading = seen.latest_reading.max(micros);
+        });
+    }
+
+    pub(crate) fn latest_reading(&self) -> u64 {
+        self.with(|seen| seen.latest_reading)
     }
 
     /// Extrapolates the server's clock to `now`. Returns `None` if it has never been read.

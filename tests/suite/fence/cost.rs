@@ -135,8 +135,7 @@ async fn fence_counter_ahead_of_the_clock_costs_a_second_round() {
         let mut monitors = Monitor::each(&rig.fleet).await;
         let mut client = rig.proxy.connect().await;
         let fenced = take(&mut client, &key, &[]).await;
-        // One millisecond above the observed counter.
-        assert_eq!(fenced.number, ahead + 1_000, "{kind}");
+        assert_eq!(fenced.number, ahead + 1, "{kind}");
         assert_eq!(second_rounds(&rig.proxy).await, 1, "{kind}");
         every_primary_holds(&rig.fleet, &key, &fenced.lock.token).await;
         settled(&rig.proxy).await;
@@ -164,6 +163,22 @@ async fn fence_counter_ahead_of_the_clock_costs_a_second_round() {
         tokio::time::sleep(started.elapsed() / 2).await;
         assert!(other < hours_ahead(0));
         assert_eq!(second_rounds(&rig.proxy).await, 2, "{kind}");
+    }
+}
+
+/// Once the counters are lost, the next number comes from the clock, which must have passed the last by then.
+#[tokio::test]
+async fn a_busy_locks_numbers_do_not_gain_on_the_clock() {
+    const GRANTS: u64 = 300;
+    let rig = Rig::direct(Kind::any(), 3, &[]).await;
+    let (key, ahead) = (unique_key("busy"), hours_ahead(1));
+    set_counters(&rig.fleet, &key, &ahead.to_string()).await;
+
+    let mut client = rig.proxy.connect().await;
+    for count in 1..=GRANTS {
+        let fenced = take(&mut client, &key, &[]).await;
+        assert_eq!(fenced.number, ahead + count);
+        release(&mut client, &key, &fenced).await;
     }
 }
 

@@ -23,8 +23,8 @@ fn of_three(clock: u64) -> Fence {
 /// The empty set, passed when no primary's vote is outstanding.
 const NONE: NodeSet = NodeSet::EMPTY;
 
-/// The amount by which the first retry exceeds the largest fencing number seen: one millisecond, in microseconds.
-const STEP: u64 = 1_000;
+/// The amount by which the first retry exceeds the largest fencing number seen.
+const STEP: u64 = 1;
 
 #[test]
 fn one_round_is_enough_where_a_quorum_granted_and_accepted() {
@@ -58,6 +58,39 @@ fn new_fence_number_exceeds_every_number_seen() {
     assert_eq!(fence.poll(nodes(&[0, 1]), NONE), FenceStep::Wait);
     fence.handle_raise(node(1), number(9_000 + STEP), None, RecordCheck::Kept);
     assert_eq!(fence.poll(nodes(&[0, 1]), NONE), FenceStep::Settled(number(9_000 + STEP)));
+}
+
+#[test]
+fn a_retry_exceeds_the_clock() {
+    let mut fence = of_three(100);
+    (0..2).for_each(|index| fence.handle_first(node(index), Some(number(150)), RecordCheck::Kept));
+    fence.handle_elapsed(Duration::from_micros(900));
+    assert_eq!(fence.poll(nodes(&[0, 1]), NONE), FenceStep::Raise(number(1_000 + STEP), nodes(&[0, 1])));
+}
+
+#[test]
+fn the_clock_catches_up_with_a_busy_locks_counter() {
+    const MICROS_PER_GRANT: u64 = 20;
+    let (mut clock, mut counter) = (100, number(68_000));
+
+    let mut second_rounds = 0;
+    for _ in 0..10_000 {
+        let mut fence = of_three(clock);
+        (0..2).for_each(|index| fence.handle_first(node(index), Some(counter), RecordCheck::Kept));
+        let token = match fence.poll(nodes(&[0, 1]), NONE) {
+            FenceStep::Settled(token) => token,
+            FenceStep::Raise(token, _) => {
+                second_rounds += 1;
+                token
+            }
+            step => panic!("{step:?}"),
+        };
+        assert!(token > counter);
+        (clock, counter) = (clock + MICROS_PER_GRANT, token);
+    }
+
+    assert_eq!(counter, number(clock - MICROS_PER_GRANT));
+    assert!((3_000..4_000).contains(&second_rounds), "{second_rounds}");
 }
 
 #[test]
@@ -150,7 +183,7 @@ fn fence_retries_double_their_step_and_are_bounded() {
         last = drawn.value() + 7;
         asked.iter().for_each(|node| fence.handle_raise(node, drawn, Some(number(last)), RecordCheck::Kept));
     }
-    assert_eq!(steps, (0..=FENCE_RETRIES).map(|step| STEP << step).collect::<Vec<_>>());
+    assert_eq!(steps, [STEP, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000]);
     assert_eq!(fence.poll(nodes(&[0, 1]), NONE), FenceStep::Failed);
 }
 
@@ -160,7 +193,7 @@ fn fence_retries_double_their_step_and_are_bounded() {
 fn doubling_on_every_retry_would_exhaust_fence_numbers() {
     const NOW: u64 = 1_800_000_000_000_000;
     const REPEATED_EVERY_MS: u64 = 50;
-    let draw = |last: u64, step: u64| last + (STEP << step);
+    let draw = |last: u64, step: u64| last + (1_000 << step);
     let mut last = NOW;
     let repetitions = (0..64).find(|step| {
         last = draw(last, *step);

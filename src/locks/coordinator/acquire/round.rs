@@ -389,8 +389,13 @@ impl AcquireState {
     fn poll_fence(&mut self, round: &AcquireRound) -> AcquireVerdict {
         let granted = self.core.granted();
         let outstanding = self.core.outstanding();
-        let is_valid = round.window.validity(round.clock.now()).is_some();
-        match self.fence.as_mut().filter(|_| is_valid).map(|fence| fence.poll(granted, outstanding)) {
+        let now = round.clock.now();
+        let step = self.fence.as_mut().filter(|_| round.window.validity(now).is_some()).map(|fence| {
+            fence.handle_elapsed(now.since(round.window.started));
+            fence.poll(granted, outstanding)
+        });
+
+        match step {
             Some(FenceStep::Settled(number)) => {
                 self.fenced = Some(number);
                 self.verdict = Some(AcquireVerdict::Granted);

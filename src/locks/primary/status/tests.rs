@@ -41,3 +41,22 @@ fn server_clock_is_extrapolated_from_the_last_reading() {
     status.set_state(PrimaryState::Down, at(7_000));
     assert_eq!(status.wall_clock(at(6_005)), Some(WallClock { micros: 15, votes: false }));
 }
+
+#[test]
+fn uneven_round_trips_and_coarse_readings_set_no_clock_back() {
+    const AHEAD: u64 = 1_700_000_000_000_321;
+    let at = Moment::from_micros;
+    for resolution in [1, 1_000] {
+        let status = Status::new(at(0));
+        let (mut now, mut last) = (0, 0);
+        for (there, back) in [(90, 90), (10_000, 80), (70, 20_000), (110, 60)].into_iter().cycle().take(400) {
+            let shown = (AHEAD + now + there) / resolution * resolution;
+            status.read_clock(shown, at(now), at(now + there + back));
+            now += there + back;
+
+            let estimate = status.wall_clock(at(now)).expect("it has been read").micros;
+            assert!(estimate > last && estimate <= AHEAD + now, "{estimate} follows {last} at {now}");
+            last = estimate;
+        }
+    }
+}
