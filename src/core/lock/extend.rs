@@ -112,6 +112,16 @@ impl ExtendTally {
         is_open && self.answered().len() >= self.quorum.needed()
     }
 
+    /// Whether the lock is lost, although some member has prolonged its record.
+    pub fn has_left_strays(&self) -> bool {
+        self.verdict == Some(ExtendVerdict::Lost) && !self.extended().is_empty()
+    }
+
+    /// Whether so many primaries have lost the record that only a reclaim can extend the lock.
+    pub fn needs_reclaim(&self) -> bool {
+        self.forgot().union(self.reclaimable()).len() >= self.quorum.blocking()
+    }
+
     /// Whether a primary has failed to vote, which a second round may change.
     pub fn has_failure(&self) -> bool {
         self.votes.iter().flatten().any(|vote| matches!(vote, ExtendVote::Unknown | ExtendVote::LackingInQuarantine))

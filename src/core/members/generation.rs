@@ -119,16 +119,20 @@ impl Membership {
     /// when members lose their Paxos promises.
     ///
     /// The record held by a quorum of members with trusted data wins. Two different records of generation 1 are two
-    /// different sets, and only an operator can choose between them.
+    /// different sets, and only an operator can choose between them. But a proxy gives up a set that no member claims any
+    /// longer, if it has never seen that set's quorum: it would not know of it after a restart either.
     pub(super) fn resolve_conflicting_records(&mut self) {
         let Some(newest) = self.newest().cloned() else { return };
         let sound = self.peers.iter().filter(|peer| peer.standing.is_voter()).filter_map(KnownPrimary::held);
         let claims: Vec<Members> = sound.filter(|it| it.generation() == newest.generation()).cloned().collect();
         self.rival = claims.iter().find(|claim| **claim != newest).cloned();
+        let is_abandoned = !claims.contains(&newest) && self.quorum_seen_at().is_none();
 
         let mut confirmed: Vec<Members> = claims.into_iter().filter(|claim| self.is_confirmed(claim)).collect();
         confirmed.dedup();
-        if let ([right], 2..) = (confirmed.as_slice(), newest.generation()) {
+        if let [right] = confirmed.as_slice()
+            && (newest.generation() > 1 || is_abandoned)
+        {
             self.rival = None;
             if *right != newest {
                 self.set_current(right.clone());

@@ -91,7 +91,8 @@ impl Membership {
         let unusable = self.members().filter(|peer| peer.standing.is_recovering() || is_away(peer));
         let usable = members.names().len() - unusable.count();
         let can_grant = usable >= self.quorum().needed();
-        let can_refill = usable >= sources_needed(members);
+        let is_refillable = |peer: &KnownPrimary| peer.standing.is_recovering() && !peer.disk.is_unrefillable;
+        let can_refill = usable >= sources_needed(members) && self.members().any(is_refillable);
         !can_grant && !can_refill
     }
 

@@ -32,7 +32,7 @@ pub(super) struct KnownDisk {
     /// The latest stamp that was seen while the member was sound.
     stamp_ms: u64,
     /// Whether something other than a lack of sources keeps the member from being refilled.
-    is_unrefillable: bool,
+    pub(super) is_unrefillable: bool,
     /// Until when it may have locks from before an outage in which other members have resumed from their disks.
     needed_until: Option<Moment>,
     /// The incarnation under which a seal was withdrawn that may still be on the disk.

@@ -4,7 +4,7 @@ use support::Random;
 
 use super::{HOLDER, ONCE, SESSION, expect, play, story};
 use crate::clients::Client;
-use crate::hosts::{A, ABC, B, C, D, Hosts, NONE, P0, P1, P2, PROXIES, SERVERS};
+use crate::hosts::{A, ABC, B, C, D, E, Hosts, NONE, P0, P1, P2, PROXIES, SERVERS};
 use crate::oracles::Oracle;
 use crate::schedule::Event::{
     self, Begin, Call, ChangeMembers, Cut, Failover, FillMemory, Isolate, Misroute, Reset, Run, Start, Stop,
@@ -157,4 +157,19 @@ fn old_readings_show_no_total_loss() {
         [(25_000, ChangeMembers(A | B | D, P1)), (50_000, Cut(P1, A, EVER)), (50_000, Stop(A, How::PowerLoss, 100))];
     let schedule = changing(100_000, missed).and(change).with(|it| it.proxies[0].silence_timeout = 60_000);
     expect(&schedule, |world| world.excused(Oracle::Exclusion) == 0 && world.recovered_at(0) > 100_000);
+}
+
+/// The set begins again without A. The third proxy starts while C's address leads to a server of the previous set.
+#[test]
+fn a_proxy_gives_up_a_set_that_no_member_claims() {
+    let events = [
+        (2_983, Isolate(A, 21_000)),
+        (3_059, Failover(B | C, Old::LivesOn)),
+        (3_061, Stop(B | C, How::PowerLoss, 660)),
+        (5_282, ChangeMembers(B | C | E, P0 | P1)),
+        (13_359, Failover(C, Old::LivesOn)),
+    ];
+    let schedule = Schedule::new(58_000, events).with_proxies(3);
+    let schedule = schedule.with(|it| (it.seed, it.max_ttl, it.round_trip) = (10_100_701, 3_000, (2, 60)));
+    expect(&schedule, |world| world.serving(0).all(|it| it.primaries().is_some_and(|it| it.voting() == 3)));
 }

@@ -173,8 +173,11 @@ impl World {
             |reason: &str| ["two sets claim it", "of another set", "superseded"].iter().any(|it| reason.contains(it));
         let mut reasons = process.primaries().into_iter().flat_map(|it| it.snapshot()).filter_map(|it| it.last_error);
         let set = &self.truth.sets[process.settings.set];
-        let reads_previous =
-            (process.configured & !set.listed).iter().any(|it| set.records[self.masters[it]].is_some());
+        let record = |member: usize| set.records[self.masters[member]].as_ref();
+        // A failover can also lead a member's address back to a server of the previous set.
+        let mut founding = process.configured.iter().filter_map(record).filter(|it| it.generation() == 1);
+        let reads_previous = (process.configured & !set.listed).iter().any(|it| record(it).is_some())
+            || founding.next().is_some_and(|first| founding.any(|other| other != first));
         set.founded_again_at.is_some_and(|at| process.started < at + NOTICING || reads_previous)
             && reasons.any(|it| is_refusal(&it.to_string()))
     }

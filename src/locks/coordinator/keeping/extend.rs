@@ -351,7 +351,12 @@ impl Coordinator {
                 None => decided(round).await,
             };
             self.log_extension(resource, token, &round, verdict);
+
+            // After a stall, the known validity can end long before the deadline. Only a new command can then reclaim the lock.
+            let is_expired = valid_until.is_some_and(|until| until <= self.clock.now());
+            let needs_new_command = is_expired && round.with(|extending| extending.votes.needs_reclaim());
             let should_retry = verdict == ExtendVerdict::NoQuorum
+                && !needs_new_command
                 && match within {
                     Some(within) if Box::pin(self.pause_before_retry(ttl, within)).await => true,
                     // A drain ends those retries, but not the brief ones that a plain extension gets.
