@@ -29,6 +29,7 @@ mod renewal_load;
 mod repair;
 
 mod shared;
+pub mod stray;
 mod tally;
 mod time;
 mod watch;

@@ -114,6 +114,8 @@ pub(crate) enum Ending {
     Unread,
     /// It renews for the longest ttl through the next proxy, just in time for one member.
     LateRenewal,
+    /// It renews this long after its validity has ended, and relies on the reply.
+    RenewalAfter(Ms),
 }
 
 struct Actor {

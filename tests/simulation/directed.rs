@@ -16,6 +16,7 @@ mod refills;
 mod releases;
 mod restarts;
 mod routine;
+mod strays;
 mod waiting;
 
 use crate::clients::{Client, Code, Ending, Kind, Renewal};

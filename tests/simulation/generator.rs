@@ -5,8 +5,10 @@
 
 mod applications;
 mod bank;
+mod busy;
 mod crowd;
 mod deployment;
+mod leftovers;
 mod routine;
 mod troubles;
 
@@ -18,6 +20,16 @@ use crate::clients::{Client, Ending, Kind, Programs, Renewal};
 use crate::schedule::{EVER, Event, Ms, Old, Schedule, Setup};
 
 pub(crate) fn generate(seed: u64) -> Schedule {
+    let random = &mut Random::stream(seed, 21);
+    match random.below(100) {
+        0 if !is_routine(seed) => busy::schedule(seed, random),
+        1..=5 => leftovers::schedule(seed, is_routine(seed), random),
+        _ => generate_mixed(seed),
+    }
+}
+
+/// Returns a world in which clients and troubles are drawn independently of each other.
+pub(crate) fn generate_mixed(seed: u64) -> Schedule {
     let mut schedule = generate_small(seed);
     applications::add(&mut schedule);
     if is_routine(seed) {

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use support::from_environment;
 
-use crate::generator::{generate, generate_small, is_routine};
+use crate::generator::{generate, generate_mixed, generate_small, is_routine};
 use crate::hosts::B;
 use crate::oracles::Verdict;
 use crate::report::explain;
@@ -34,6 +34,7 @@ const ENOUGH: &[(&str, u64)] = &[
     ("repair", 200),
     ("rescue", 10),
     ("re-entries", 500),
+    ("renewals after expiry", 80),
     ("routine failures", 300),
     ("routine replies", 50_000),
 ];
@@ -158,13 +159,16 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
 #[test]
 fn large_worlds_with_rare_interleavings_keep_every_guarantee() {
     for (seed, interleaving) in [
+        (10_100_426, "a renewal that has waited in a frozen proxy cannot reclaim its lock"),
+        (10_100_701, "a failover leads a new proxy to a server of the previous set"),
+        (10_101_248, "one of two members is flushed, and refills are off"),
         (20_000_532, "a paused proxy reads a request before the notices that show its lag"),
         (21_000_942, "a granter loses power while the release is on its way to the third member"),
         (22_001_003, "a resume completes after its connection has closed"),
         (22_001_835, "a line's head times out before any finding, and the next waiter sleeps on"),
         (22_004_943, "a lock is granted just after a proxy has resumed with a stale release"),
     ] {
-        let violations = run(&generate(seed)).verdict.violations;
+        let violations = run(&generate_mixed(seed)).verdict.violations;
         assert!(violations.is_empty(), "{interleaving}: {violations:?}");
     }
 }

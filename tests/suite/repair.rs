@@ -1,6 +1,7 @@
 //! A held lock is written to the primaries that lack it, so that it survives any one failure.
 
 mod races;
+mod strays;
 
 use futures_util::future::join_all;
 use redlock_proxy::entropy::{Entropy as _, SystemEntropy};

@@ -127,6 +127,8 @@ pub struct AcquireTally {
     /// The primaries that were sent a take-over. Another grant of the same owner, earlier or later, may depend on the
     /// record there.
     take_over_sent: NodeSet,
+    /// Those of them that have refused it.
+    take_over_refused: NodeSet,
     /// The distinct previous tokens of the same owner that this attempt has asked primaries to replace.
     replaced: Vec<Bytes>,
     /// The primaries that may still hold the same owner's previous token, and were asked to replace it only after the
@@ -144,6 +146,7 @@ impl AcquireTally {
             owner,
             classes: [const { VoteClass::Pending }; PRIMARIES],
             take_over_sent: NodeSet::EMPTY,
+            take_over_refused: NodeSet::EMPTY,
             replaced: Vec::new(),
             followed: NodeSet::EMPTY,
             verdict: None,
@@ -175,7 +178,10 @@ impl AcquireTally {
         }
         self.classes[node.index()] = match vote {
             TakeOverVote::TakenOver => VoteClass::Granted,
-            TakeOverVote::Changed => VoteClass::Held(Holder::Unknown),
+            TakeOverVote::Changed => {
+                self.take_over_refused.insert(node);
+                VoteClass::Held(Holder::Unknown)
+            }
             TakeOverVote::Silent => VoteClass::Silent,
             TakeOverVote::Unsent => {
                 self.take_over_sent.remove(node);
@@ -232,14 +238,19 @@ impl AcquireTally {
 
     /// Returns the primaries from which to delete the attempt's token if it fails or its grant is dropped.
     ///
-    /// Normally these are all that may have stored it. They are none once the attempt has asked any primary for a
-    /// take-over: the owner's previous grant depends on that record, which may also have been copied to any primary
-    /// that was refilled.
+    /// Normally these are all that may have stored it. They are none if the attempt may have replaced a token: the
+    /// owner's previous grant depends on that record, which may also have been copied to any primary that was refilled.
     pub fn withdraw_from(&self) -> NodeSet {
-        self.quorum
-            .nodes()
-            .filter(|node| self.classes[node.index()] != VoteClass::Unsent && !self.took_over())
-            .collect()
+        if self.may_have_replaced() {
+            return NodeSet::EMPTY;
+        }
+        self.quorum.nodes().filter(|node| self.classes[node.index()] != VoteClass::Unsent).collect()
+    }
+
+    /// Whether the attempt's token may be in the place of a previous one.
+    pub fn may_have_replaced(&self) -> bool {
+        let is_followed_up = self.took_over() && !self.followed.is_empty();
+        self.take_over_sent != self.take_over_refused || is_followed_up
     }
 
     /// Returns whether any primary was sent a take-over.

@@ -2,7 +2,7 @@
 //!
 //! That a lock is missing on a majority is no reason. The absences were read at different moments, the members may have
 //! changed, and a failed take-over may have replaced some records. In each case the remaining records can still be all
-//! that refuses a rival.
+//! that refuses a rival. A [stray](super::stray) has a rule of its own.
 
 use core::time::Duration;
 
@@ -10,7 +10,7 @@ use super::tally::Quorum;
 use super::time::{Drift, Moment};
 use crate::limits::DRIFT_MARGIN_MS;
 
-/// The reasons for which a record may be deleted. There are no others.
+/// The reasons for which a record may be deleted at any later time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DeleteReason {
     /// Its holder or an operator has asked for that. The proxy is the holder of its internal locks.

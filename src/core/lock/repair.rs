@@ -19,9 +19,11 @@
 //!
 //! The tests search all interleavings, and show that each step is needed.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::bounds::{DRIFT_MARGIN_MS, SafetyBounds};
+use super::stray::outlasts_lock;
 use super::tally::{NodeId, NodeSet, Quorum};
 use crate::limits::PRIMARIES;
 
@@ -46,6 +48,12 @@ pub enum RepairStep {
     },
     /// Voids the claim for any token of this token's owner.
     Revoke,
+    /// Creates the guard for the deletion of a [stray](super::stray), which expires after this long.
+    Condemn {
+        guard_ms: i64,
+    },
+    /// Deletes the record, if that guard is still there and the record has not been prolonged since.
+    Delete,
 }
 
 impl RepairStep {
@@ -58,6 +66,12 @@ impl RepairStep {
         let guard = bounds.repair_guard();
         let margin = bounds.drift.during(life.min(guard)) + Duration::from_millis(DRIFT_MARGIN_MS);
         Self::Write { after_guard_ms: millis(life) - millis(guard + margin) }
+    }
+
+    /// A refill waits for at least `PROMPT` after the loss, by a clock that may be fast.
+    pub fn condemn(bounds: SafetyBounds) -> Self {
+        let margin = 2 * bounds.drift.during(SafetyBounds::PROMPT) + Duration::from_millis(DRIFT_MARGIN_MS);
+        Self::Condemn { guard_ms: millis(SafetyBounds::PROMPT.saturating_sub(margin)).max(1) }
     }
 
     /// The tombstones of one round must all exist at one moment, however the primaries' clocks drift.
@@ -114,6 +128,10 @@ impl RepairTally {
         self.votes[node.index()] = vote;
     }
 
+    pub fn quorum(&self) -> Quorum {
+        self.quorum
+    }
+
     /// Returns how long a quorum keeps the record, or `None` if no quorum is known to have it.
     pub fn held_for(&self) -> Option<Duration> {
         let mut times = self.votes.map(RepairVote::left);
@@ -133,6 +151,30 @@ impl RepairTally {
             return None;
         }
 
+        self.longest()
+    }
+
+    /// Returns in how long a quorum lacks the record, if another member then keeps it as a [stray](super::stray).
+    pub fn stray_in(&self) -> Option<Duration> {
+        // A key without an expiry reads as one that is about to expire.
+        let longest = self.longest().filter(|longest| !longest.is_zero())?;
+        let lacking = self.lacking();
+        if lacking.len() >= self.quorum.needed() {
+            return Some(Duration::ZERO);
+        }
+
+        // A record is gone one millisecond after its ttl has reached zero.
+        let gone_in = |node| match self.left_on(node) {
+            Some(left) => Some(left + Duration::from_millis(1)),
+            None => lacking.contains(node).then_some(Duration::ZERO),
+        };
+        let mut times: Vec<Duration> = self.quorum.nodes().filter_map(gone_in).collect();
+        times.sort_unstable();
+        times.get(self.quorum.needed() - 1).copied().filter(|lock_left| outlasts_lock(longest, *lock_left))
+    }
+
+    /// Returns how long the last member keeps the record.
+    pub fn longest(&self) -> Option<Duration> {
         self.quorum.nodes().filter_map(|node| self.left_on(node)).max()
     }
 
@@ -177,7 +219,7 @@ impl RepairTally {
         !self.voters([RepairVote::Occupied, RepairVote::Related]).is_empty()
     }
 
-    fn left_on(&self, node: NodeId) -> Option<Duration> {
+    pub(super) fn left_on(&self, node: NodeId) -> Option<Duration> {
         self.votes[node.index()].left()
     }
 

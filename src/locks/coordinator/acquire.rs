@@ -597,6 +597,10 @@ impl Drop for Attempt {
                 DeleteReason::Undelivered,
                 if round.was_won() { WakeWaiters::Yes } else { WakeWaiters::No },
             );
+            if round.may_have_replaced() {
+                let coordinator = Arc::clone(&self.coordinator);
+                Repairable { coordinator, resource: resource.clone(), token: self.token.clone() }.follow();
+            }
         }
     }
 }

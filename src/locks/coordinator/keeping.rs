@@ -36,6 +36,8 @@ pub(super) struct Keeping {
     repairs: Repairs,
     /// The locks whose strays are being waited out.
     obstructed: DashSet<Resource>,
+    /// The records that may outlast their locks.
+    followed: DashSet<repair::Name>,
     /// The sum of all [`Widening`](extend::Widening)s.
     widened_by: Mutex<usize>,
 }
@@ -49,6 +51,7 @@ impl Keeping {
             loss_log: LossLog::default(),
             repairs: Repairs::default(),
             obstructed: DashSet::new(),
+            followed: DashSet::new(),
             widened_by: Mutex::new(0),
         }
     }
@@ -83,6 +86,13 @@ impl Coordinator {
         let mut locks = self.keeping.leases.sample(max);
         locks.sort_unstable_by(|one, other| one.resource.cmp(&other.resource));
         locks
+    }
+
+    /// Runs a task of a repair. Votes start those, and are also cast while the runtime is dropped.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(self.clock.host(task));
+        }
     }
 
     pub(super) fn limit_sessions(&self, limits: &LockLimits) {

@@ -124,6 +124,25 @@ impl Actor {
         }
     }
 
+    async fn renew_expired(&mut self, mut held: Held, delay: Ms) {
+        sleep((held.until() + delay).saturating_sub(now())).await;
+        with(|world| world.verdict.count("renewals after expiry"));
+
+        let (grant, ttl, give_up) = (held.grant, Ttl::clamped(held.ttl), now() + 3_000);
+        while let Some(proxy) = self.proxy().filter(|_| now() < give_up) {
+            match self.ask_extension(&mut held, &proxy, Renewal::Plain, ttl).await {
+                Ok(Renewed::For(validity)) => {
+                    return with(|world| {
+                        world.check_revival(grant);
+                        world.told(grant, proxy.process, world.now + validity);
+                    });
+                }
+                Ok(Renewed::Lost) => return,
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
     /// Sleeps, and returns whether an erratic client should act now.
     async fn is_stirred(&mut self, pause: Ms) -> bool {
         if !self.client.is_erratic {
@@ -275,6 +294,7 @@ impl Actor {
             }
             (Ending::Close, _) => return,
             (Ending::LateRenewal, _) => return self.renew_late(held).await,
+            (Ending::RenewalAfter(delay), _) => return self.renew_expired(held, delay).await,
             (Ending::ReleaseAt(proxy), _) => connect(proxy),
             _ => self.proxy(),
         };

@@ -26,13 +26,19 @@ impl World {
             (true, is_lower) => !is_lower && self.came_first(id, other),
         };
         let what = format!("{grant} has the fencing token {fence}, and {previous} had {}", previous.fence.unwrap_or(0));
-        let excuse = previous.upkeep.is_counter_lost.then_some(Excuse::CountersLost);
+        let excuse = (previous.upkeep.is_counter_lost && !self.clocks_agree()).then_some(Excuse::CountersLost);
         let lock = grant.lock();
         let excuse = excuse.or_else(|| self.uncovered_grant(other)).or_else(|| self.uncovered_grant(id));
         self.verdict.count("fencing tokens compared");
         if is_wrong {
             self.judge(Oracle::Fencing, Some(lock), excuse, what);
         }
+    }
+
+    /// Whether all servers have always shown the same time, so that their clocks can stand in for a lost counter.
+    fn clocks_agree(&self) -> bool {
+        let (slowest, fastest) = self.setup.clock_rate;
+        self.setup.clock_offset == 0 && slowest == fastest && self.truth.steps.is_empty()
     }
 
     /// Whether `one` was stored before `other` on every server that stored both, and some server did.

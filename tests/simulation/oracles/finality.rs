@@ -76,6 +76,20 @@ impl World {
         self.judge(Oracle::Finality, Some(grant.lock()), excuse, what);
     }
 
+    /// An expired lock has been extended. Through one failure at a time, it must have had no other holder since.
+    pub(crate) fn check_revival(&mut self, id: usize) {
+        let grant = &self.ledger.grants[id];
+        let mut later = self.ledger.locks[&grant.keys[0]].grants.iter().filter(|other| **other > id);
+        let Some(other) = later.find(|other| self.ledger.grants[**other].until > 0) else { return };
+
+        let what = format!("{grant} is extended after {} has held its lock", self.ledger.grants[*other]);
+        if self.setup.is_routine {
+            self.judge(Oracle::Finality, Some(grant.lock()), None, what);
+        } else {
+            self.verdict.count("revivals");
+        }
+    }
+
     /// Whether a rescue has written `copy`, after a release that leaves no lasting tombstones.
     fn is_unbarred_rescue(&self, id: usize, copy: &Record) -> bool {
         let request = self.ledger.request_of(id);

@@ -243,7 +243,9 @@ impl Generator {
             "shared_list" => (&["a"], &[self.random.pick(&["1", "2", "500"])]),
             "repair_read" => (&["a"], &[&token, kind]),
             "repair" => {
-                let step = self.random.pick(&["claim", "write", "write", "write", "abandon", "bar", "revoke"]);
+                let step = self
+                    .random
+                    .pick(&["claim", "write", "write", "write", "abandon", "bar", "revoke", "condemn", "delete"]);
                 let millis = if step == "write" { (self.random.pick(&[-7, 2, 4]) * STEP).to_string() } else { ttl };
                 (
                     &["a", "guard", self.random.pick(&["guard", "owner"]), "marker"],

@@ -321,6 +321,10 @@ impl AcquireRound {
         self.state.with(|state| state.core.took_over())
     }
 
+    pub(crate) fn may_have_replaced(&self) -> bool {
+        self.state.with(|state| state.core.may_have_replaced())
+    }
+
     /// Returns the previous tokens of the same owner that the attempt has asked primaries to replace.
     pub(crate) fn replaced(&self) -> Vec<Bytes> {
         self.state.with(|state| state.core.replaced().to_vec())
@@ -363,7 +367,12 @@ impl AcquireState {
         let is_plain = self.core.taken_over().is_empty();
         let refused = if is_plain { self.core.never_set().intersection(self.core.answered()) } else { NodeSet::EMPTY };
         let origin = Origin { started: round.window.started, quorum: round.quorum, refused };
-        Some(Box::new(move || lock.repair(missing, Some(origin))))
+        Some(Box::new(move || {
+            if !refused.is_empty() {
+                lock.clone().clear_obstruction(refused);
+            }
+            lock.repair(missing, Some(origin));
+        }))
     }
 
     /// Updates the attempt's state from the votes so far. Returns the verdict, or `Abandoned` if there is none yet.

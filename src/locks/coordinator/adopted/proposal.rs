@@ -439,6 +439,8 @@ impl Coordinator {
             let reason = self.explain_round(&round);
             if !(reason.is_transient() && membership_backoff.pause().await) {
                 self.delete_leftovers(resource, record, sighting);
+                Repairable { coordinator: Arc::clone(self), resource: resource.clone(), token: record.token() }
+                    .follow();
                 let is_split = round.with(|votes| is_split(votes.applied, votes.answered(), round.quorum));
                 return Err(match (is_split, is_first) {
                     (true, _) => Unaccepted::Split(reason),

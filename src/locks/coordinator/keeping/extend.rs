@@ -163,8 +163,14 @@ impl Count for Extending {
         verdict.is_some()
     }
 
-    /// After a success, reclaims or repairs the lock on the primaries that the quorum did not need.
+    /// After a success, reclaims or repairs the lock on the primaries that the quorum did not need. After a loss, removes
+    /// the records that the round has prolonged.
     fn poll_follow_up(&mut self) -> Option<FollowUp> {
+        if self.votes.has_left_strays() {
+            let lock = self.lock.take()?;
+            return Some(Box::new(move || lock.follow()));
+        }
+
         let reclaimable = if mem::take(&mut self.should_reclaim) { self.votes.reclaimable() } else { NodeSet::EMPTY };
         let missing = self.missing;
         let ttl = self.window.ttl;

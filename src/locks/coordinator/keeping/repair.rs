@@ -83,9 +83,9 @@ impl Released {
 }
 
 /// A lock's key, and the part of its record that never changes.
-type Name = (Resource, Box<[u8]>);
+pub(super) type Name = (Resource, Box<[u8]>);
 
-fn name(resource: &Resource, token: &Token) -> Name {
+pub(super) fn name(resource: &Resource, token: &Token) -> Name {
     (resource.clone(), Token::grant_in(token.as_bytes()).into())
 }
 
@@ -166,8 +166,8 @@ impl Repairable {
     }
 
     fn start(self, occasion: Occasion) {
-        let Coordinator { keeping: Keeping { repairs, .. }, clock, .. } = &*self.coordinator;
-        let clock = *clock;
+        let coordinator = Arc::clone(&self.coordinator);
+        let repairs = &coordinator.keeping.repairs;
         let name = name(&self.resource, &self.token);
         let number = repairs.numbers.fetch_add(1, Ordering::Relaxed);
         let is_rescuing = matches!(occasion, Occasion::Rescue);
@@ -180,15 +180,15 @@ impl Repairable {
             }
             may_start
         });
-        if !is_registered {
-            return;
+        if is_registered {
+            coordinator.spawn(Repair { lock: self, name, number, occasion }.run());
         }
-        let repair = Repair { lock: self, name, number, occasion };
+    }
 
-        // Votes are also cast while the runtime is dropped.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(clock.host(repair.run()));
-        }
+    /// Returns an ID that distinguishes a guard from all others.
+    pub(super) fn new_id(&self) -> i64 {
+        let Coordinator { rules, entropy, .. } = &*self.coordinator;
+        (rules.sender.wrapping_add(entropy.jitter()) >> 1).cast_signed()
     }
 
     /// Waits until the primaries have capacity for a read of the lock.
@@ -229,7 +229,7 @@ impl Repairable {
         }
     }
 
-    async fn ask(&self, nodes: NodeSet, step: RepairStep, id: i64) -> RepairTally {
+    pub(super) async fn ask(&self, nodes: NodeSet, step: RepairStep, id: i64) -> RepairTally {
         let round = self.submit(nodes, &self.token, step, id);
         round.complete().await;
         round.with(RepairTally::clone)
@@ -540,8 +540,7 @@ impl Repair {
     }
 
     fn new_id(&self) -> i64 {
-        let Coordinator { rules, entropy, .. } = &*self.lock.coordinator;
-        let id = (rules.sender.wrapping_add(entropy.jitter()) >> 1).cast_signed();
+        let id = self.lock.new_id();
         if self.is_rescue() { -1 - id } else { id }
     }
 

@@ -1,7 +1,7 @@
 //! Checks that every held lock is on all members before a primary is restarted.
 //!
 //! It repairs those that are not, since their own proxy may have died, and their next renewal may be minutes away. It also
-//! deletes [strays](super::strays).
+//! deletes [strays](super::strays), and follows the records that will outlast their locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
 use super::repair::Repairable;
-use super::strays::Suspicion;
 use crate::coordinator::Coordinator;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{Moment, NodeSet, Quorum, RepairTally, SafetyBounds, Token, Ttl};
+use crate::lock::stray::Suspicion;
+use crate::lock::{Moment, NodeSet, RepairTally, SafetyBounds, Token, Ttl};
 use crate::log::text;
 use crate::primary::Voters;
 use crate::primary::operation::Successor;
@@ -26,7 +26,7 @@ const PAUSE: Duration = REPAIR_DELAY.saturating_mul(3);
 /// For how long scans are repeated. Copies outlast their originals, so many expiring locks leave strays all the time.
 const RESCAN_TIME: Duration = SafetyBounds::ROUND.saturating_mul(3);
 
-/// A lock that is on some members only.
+/// A lock that is on some members only, or lasts longer on some.
 struct Uneven {
     lock: Repairable,
     suspicion: Option<Suspicion>,
@@ -68,7 +68,7 @@ impl Coordinator {
             let began = self.clock.now();
             let checks = stream::iter(locks).map(Uneven::check).buffered(CHECKED_LOCKS);
             locks = checks.filter_map(std::future::ready).collect().await;
-            has_awaited_stray |= locks.iter().any(|lock| lock.suspicion.is_some_and(|it| it.since < began));
+            has_awaited_stray |= locks.iter().any(|lock| lock.suspicion.as_ref().is_some_and(|it| it.since() < began));
 
             // A stray may be in the way of a repair.
             give_up.get_or_insert(self.clock.now().after(SafetyBounds::ROUND + RESCUE_TIME));
@@ -92,6 +92,11 @@ impl Uneven {
         read.complete().await;
 
         let found = read.with(RepairTally::clone);
+        if found.stray_in().is_some_and(|lock_left| !lock_left.is_zero()) {
+            // Shortening that record is unsafe, since a renewal may rely on it.
+            self.lock.clone().follow();
+        }
+
         let is_missing = found.is_obstructed() || !found.vacant().is_empty();
         if !is_missing || found.keeping(Duration::ZERO).is_empty() {
             // The read may have timed out on the very member that lacks the lock.
@@ -100,7 +105,7 @@ impl Uneven {
             return is_unproven.then_some(self);
         }
         if found.may_be_held_for().is_none() {
-            return self.check_stray(&found, read.quorum, asked).await;
+            return self.check_stray(&found, asked).await;
         }
 
         // Anything less than a quorum may be a stray's read during its owner's next grant.
@@ -113,15 +118,15 @@ impl Uneven {
         Some(self)
     }
 
-    async fn check_stray(mut self, found: &RepairTally, quorum: Quorum, asked: Moment) -> Option<Self> {
-        if !self.lock.has_outlasted_attempts(&mut self.suspicion, quorum, asked) {
-            return Some(self);
-        }
-        if self.lock.delete_stray(found, quorum) {
+    async fn check_stray(mut self, found: &RepairTally, asked: Moment) -> Option<Self> {
+        if self.lock.pursue_stray(&mut self.suspicion, found, asked).await {
             return None;
         }
 
-        self.complete_take_over(found.keeping(Duration::ZERO)).await;
+        let bounds = self.lock.coordinator.rules.bounds();
+        if self.suspicion.as_ref().is_some_and(|it| asked >= it.delete_at(bounds)) {
+            self.complete_take_over(found.keeping(Duration::ZERO)).await;
+        }
         Some(self)
     }
 

@@ -1,7 +1,11 @@
-//! Deletes *strays*: the records of a lock that is not held, as when a renewal has met its expiry, or a delayed `SET` has
-//! followed its release.
+//! Finds and deletes *strays*: the records of a lock that is not held. The core has [the rule](crate::lock::stray).
 //!
-//! A stray keeps the next holder off its member. While another member is down, it cannot be told from a race's winner.
+//! A stray keeps the next holder off its member. While another member is down, it cannot be told from a race's winner. So
+//! a record is followed from the first sign that it may outlast its lock:
+//!
+//! - It has refused a grant or a repair.
+//! - A renewal or a take-over has written it, and has failed.
+//! - [The check before a restart](super::restart) has found it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,77 +14,77 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::repair::Repairable;
-use crate::coordinator::deletes::WakeWaiters;
-use crate::limits::REPAIR_DELAY;
+use super::repair::{Repairable, complete_or, name};
+use crate::limits::{REPAIR_DELAY, REPAIRS};
+use crate::lock::stray::Suspicion;
 use crate::lock::{
-    AdoptedRecord, DeleteReason, Holder, InspectVote, Moment, NodeSet, Quorum, ReadersVote, RepairTally, SafetyBounds,
-    Token,
+    AdoptedRecord, Holder, InspectTally, InspectVote, Moment, NodeSet, ReadersVote, RepairStep, RepairTally,
+    SafetyBounds, Token,
 };
 use crate::primary::Voters;
 use crate::set::refill::is_proxy_token;
 
-/// Since when a record has been too rare to be held, and in which view.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Suspicion {
-    pub(super) since: Moment,
-    quorum: Quorum,
-}
-
 impl Repairable {
-    /// Takes a read, sent at `asked`, that shows this record too rarely. Returns whether its attempt had ended by then.
-    pub(super) fn has_outlasted_attempts(&self, first: &mut Option<Suspicion>, quorum: Quorum, asked: Moment) -> bool {
-        first.take_if(|first| first.quorum != quorum);
-        let first = first.get_or_insert(Suspicion { since: self.coordinator.clock.now(), quorum });
-        asked.since(first.since) > self.coordinator.rules.bounds().outlast(SafetyBounds::ROUND)
-    }
-
-    /// Deletes a record that [has outlasted attempts](Self::has_outlasted_attempts), and returns whether it did.
-    ///
-    /// A holder's granters keep its record, and every quorum has one of them. So no client relies on one that a quorum lacks.
-    pub(super) fn delete_stray(&self, found: &RepairTally, quorum: Quorum) -> bool {
-        let is_stray = found.lacking().len() >= quorum.needed();
-        if is_stray {
-            let nodes = found.keeping(Duration::ZERO).iter();
-            let lock = (&self.resource, &self.token);
-            self.coordinator.submit_releases(nodes, lock, DeleteReason::NoValidityLeft, WakeWaiters::No);
-        }
-        is_stray
-    }
-
-    /// Deletes the strays that keep this lock off the `occupied` members, and then repairs it. That may outlast this holder,
-    /// and then helps the next.
-    pub(super) fn clear_obstruction(self, occupied: NodeSet) {
-        let coordinator = Arc::clone(&self.coordinator);
-        if !coordinator.keeping.obstructed.insert(self.resource.clone()) {
+    /// Deletes this record in the background if it is a stray, or as soon as it becomes one.
+    pub(crate) fn follow(self) {
+        let followed = &self.coordinator.keeping.followed;
+        let name = name(&self.resource, &self.token);
+        if !is_stray_form(self.token.as_bytes()) || followed.len() >= REPAIRS || !followed.insert(name.clone()) {
             return;
         }
 
-        tokio::spawn(coordinator.clock.host(async move {
-            let strays = self.occupants(occupied).await.into_iter().map(|token| Self { token, ..self.clone() });
-            let deleted = join_all(strays.map(Self::outwait_stray)).await;
-
-            self.coordinator.keeping.obstructed.remove(&self.resource);
-            if deleted.contains(&true) {
-                self.repair(occupied, None);
-            }
-        }));
+        Arc::clone(&self.coordinator).spawn(async move {
+            self.outwait_stray().await;
+            self.coordinator.keeping.followed.remove(&name);
+        });
     }
 
-    /// Returns the records on these members that a proxy has written for another holder.
+    /// Deletes the strays that keep this lock off the `occupied` members, and then repairs whoever holds it by then.
+    pub(crate) fn clear_obstruction(self, occupied: NodeSet) {
+        if !self.coordinator.keeping.obstructed.insert(self.resource.clone()) {
+            return;
+        }
+
+        Arc::clone(&self.coordinator).spawn(async move {
+            // Most are rivals' attempts, or records whose release is on its way.
+            sleep(SafetyBounds::PROMPT).await;
+            Box::pin(self.clear(occupied)).await;
+        });
+    }
+
+    async fn clear(self, occupied: NodeSet) {
+        let strays = self.occupants(occupied).await.into_iter().map(|token| Self { token, ..self.clone() });
+        let are_gone = join_all(strays.map(async |stray| stray.outwait_stray().await)).await;
+        self.coordinator.keeping.obstructed.remove(&self.resource);
+        if !are_gone.contains(&true) {
+            return;
+        }
+
+        let holder = self.read_holders().await.holder().and_then(|record| Token::of_record(record).ok());
+        Self { token: holder.unwrap_or(self.token), ..self }.repair(occupied, None);
+    }
+
+    async fn read_holders(&self) -> InspectTally {
+        self.take_bulk_turn(NodeSet::EMPTY).await;
+        let read = self.coordinator.read_records(&self.resource, |seen, _| seen.is_complete(), Voters::Sound);
+        read.answer(|records| records.inspect.clone()).await
+    }
+
+    /// Returns the records on these members that a proxy has written for another than the lock's holder.
     async fn occupants(&self, nodes: NodeSet) -> Vec<Token> {
         let Self { coordinator, resource, token } = self;
-        self.take_bulk_turn(nodes).await;
-        let read = coordinator.read_records(resource, |seen, _| seen.is_complete(), Voters::Sound);
-        let seen = read.answer(|records| records.inspect.clone()).await;
+        let seen = self.read_holders().await;
+        let quorum = coordinator.quorum();
+        let is_shared = |node: &_| matches!(seen.vote(*node), InspectVote::Held(Holder::Shared, _));
+        let has_readers = quorum.nodes().filter(is_shared).count() >= quorum.needed();
 
-        let mut records = Vec::new();
+        let mut records: Vec<Bytes> = Vec::new();
         for node in nodes.iter() {
             match seen.vote(node) {
                 InspectVote::Held(Holder::Value(record), Some(_)) if is_stray_form(record) => {
                     records.push(record.clone());
                 }
-                InspectVote::Held(Holder::Shared, _) => {
+                InspectVote::Held(Holder::Shared, _) if !has_readers => {
                     if let ReadersVote::Readers(_, readers) = coordinator.readers_on(node, resource).await {
                         records.extend(readers.into_iter().map(|(reader, _)| reader));
                     }
@@ -89,34 +93,82 @@ impl Repairable {
             }
         }
 
+        let holders = [Some(token.as_bytes()), seen.holder()].map(|record| record.map(Token::grant_in));
         records.sort_unstable();
         records.dedup();
-        records.retain(|record| Token::grant_in(record) != Token::grant_in(token.as_bytes()));
+        records.retain(|record| !holders.contains(&Some(Token::grant_in(record))));
         records.iter().filter_map(|record| Token::of_record(record).ok()).collect()
     }
 
-    /// Returns whether this record has turned out to be a stray, and is deleted.
-    async fn outwait_stray(self) -> bool {
-        let mut first = None;
-        loop {
-            self.take_bulk_turn(NodeSet::EMPTY).await;
-            let asked = self.coordinator.clock.now();
-            let read = self.read();
-            read.complete().await;
-
-            let found = read.with(RepairTally::clone);
-            if found.keeping(Duration::ZERO).is_empty() || found.lacking().len() < read.quorum.needed() {
-                return false;
-            }
-            if self.has_outlasted_attempts(&mut first, read.quorum, asked) {
-                return self.delete_stray(&found, read.quorum);
-            }
-            sleep(self.coordinator.rules.bounds().outlast(SafetyBounds::ROUND) + REPAIR_DELAY).await;
+    /// Reads this record until it no longer outlasts its lock. Returns whether it ever did.
+    async fn outwait_stray(&self) -> bool {
+        let mut suspicion = None;
+        // Boxed, since a followed lock may be held for hours.
+        while let Some(pause) = Box::pin(self.read_stray(&mut suspicion)).await {
+            sleep(pause.max(REPAIR_DELAY / 10)).await;
         }
+        suspicion.is_some()
+    }
+
+    /// Returns the pause before the next read, if one is needed.
+    async fn read_stray(&self, suspicion: &mut Option<Suspicion>) -> Option<Duration> {
+        let coordinator = &self.coordinator;
+        self.take_bulk_turn(NodeSet::EMPTY).await;
+        let asked = coordinator.clock.now();
+        let read = self.read();
+        complete_or(&read, |found| found.stray_in().is_some()).await;
+
+        let found = read.with(RepairTally::clone);
+        let lock_left = found.stray_in()?;
+        if self.pursue_stray(suspicion, &found, asked).await {
+            return None;
+        }
+        Some(suspicion.as_ref()?.pause(lock_left, coordinator.clock.now(), coordinator.rules.bounds()))
+    }
+
+    /// Takes a read of this record that was sent at `asked`, and runs the steps that are due. Returns whether the record
+    /// has been deleted.
+    pub(super) async fn pursue_stray(
+        &self,
+        suspicion: &mut Option<Suspicion>,
+        found: &RepairTally,
+        asked: Moment,
+    ) -> bool {
+        let bounds = self.coordinator.rules.bounds();
+        let now = self.coordinator.clock.now();
+        suspicion.take_if(|suspicion| !suspicion.stands(found, now));
+        let suspicion = suspicion.get_or_insert_with(|| Suspicion::new(found.clone(), asked, now));
+
+        if found.stray_in() != Some(Duration::ZERO) || asked < suspicion.bar_at() {
+            return false;
+        }
+        if asked < suspicion.delete_at(bounds) {
+            self.bar(found).await;
+            return false;
+        }
+
+        let id = self.new_id();
+        let condemned = self.ask(found.keeping(Duration::ZERO), RepairStep::condemn(bounds), id).await;
+        let nodes = condemned.keeping(Duration::ZERO);
+        if !suspicion.stands(&condemned, self.coordinator.clock.now()) || !self.bar(found).await {
+            return false;
+        }
+        let deleted = self.ask(nodes, RepairStep::Delete, id).await;
+        deleted.keeping(Duration::ZERO) == found.keeping(Duration::ZERO)
+    }
+
+    /// Writes tombstones on the members that lacked the record. Returns whether a quorum has one, and still lacks it.
+    async fn bar(&self, found: &RepairTally) -> bool {
+        let left = found.longest().map(|left| left.min(self.coordinator.longest()));
+        let life_ms = self.coordinator.tombstone_ttl(left).as_millis().cast_signed();
+
+        let barred = self.ask(found.lacking(), RepairStep::Bar { life_ms }, 0).await;
+        barred.quorum() == found.quorum() && barred.lacking().len() >= found.quorum().needed()
     }
 }
 
 /// A Redlock library's attempt has no time limit, and a blocker stands for a lock that may be held.
-fn is_stray_form(record: &Bytes) -> bool {
-    is_proxy_token(record) && !AdoptedRecord::parse(record).is_some_and(|record| record.is_blocker())
+fn is_stray_form(record: &[u8]) -> bool {
+    let is_blocker = AdoptedRecord::parse(&Bytes::copy_from_slice(record)).is_some_and(|record| record.is_blocker());
+    is_proxy_token(record.strip_suffix(b".shared").unwrap_or(record)) && !is_blocker
 }

@@ -50,8 +50,11 @@ impl Repair {
         if self.step != RepairStep::Read {
             let token = self.token.as_bytes();
             let owner = Token::owner_in(token).filter(|_| !self.token.is_shared());
-            write_guard(&self.resource, Token::grant_in(token), out);
-            write_guard(&self.resource, owner.unwrap_or(Token::grant_in(token)), out);
+            // A stray's guard has a name of its own, so that it replaces no tombstone.
+            let is_for_stray = matches!(self.step, RepairStep::Condemn { .. } | RepairStep::Delete);
+            let guarded = if is_for_stray { token } else { Token::grant_in(token) };
+            write_guard(&self.resource, guarded, out);
+            write_guard(&self.resource, owner.unwrap_or(guarded), out);
             write_bulk([out.prefix, MARKER_KEY], out.output);
         }
     }
@@ -64,6 +67,8 @@ impl Repair {
             RepairStep::Abandon => ("abandon", 0),
             RepairStep::Bar { life_ms } => ("bar", life_ms),
             RepairStep::Revoke => ("revoke", 0),
+            RepairStep::Condemn { guard_ms } => ("condemn", guard_ms),
+            RepairStep::Delete => ("delete", 0),
         };
         out.bulk(step.as_bytes());
         write_token(&self.token, out);

@@ -68,7 +68,7 @@ impl Primaries {
         self.judge(false).obstacles
     }
 
-    /// Returns the records that the last rehearsal saw on only some of the voters.
+    /// Returns the records that the last rehearsal saw on only some of the voters, or for longer on some.
     pub(crate) fn uneven_records(&self) -> Vec<(Resource, Token)> {
         locked(&self.rehearsals.uneven).clone()
     }

@@ -1,10 +1,11 @@
-//! Finds the records that only some members have, while a rehearsal reads all keys. No I/O.
+//! Finds the records that only some members have or that last longer on some, while a rehearsal reads all keys. No I/O.
 //!
 //! The check before a restart deletes those that a quorum lacks. But a token does not prove a record, since an application
 //! may store a copy of it. So a key on a minority is left out if anything suggests that it is such a copy.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use bytes::Bytes;
 use xxhash_rust::xxh64::xxh64;
@@ -12,6 +13,7 @@ use xxhash_rust::xxh64::xxh64;
 use super::locked;
 use super::scope::token_digits;
 use crate::limits::REPAIRS;
+use crate::lock::stray::outlasts_lock;
 use crate::lock::{AdoptedRecord, NodeId, NodeSet, Resource, Token};
 
 /// A lock's key, and the part of its record that never changes.
@@ -26,6 +28,8 @@ pub(crate) struct Census {
 struct Seen {
     /// The records that have yet to be seen on some voter.
     incomplete: BTreeMap<Name, (Token, NodeSet)>,
+    /// The records whose key outlasts that of a majority on some voter.
+    outlasting: BTreeMap<Name, Token>,
     /// The fingerprints of the tokens that a majority has under one key.
     held: HashSet<u64>,
     /// For each key, the voters that have a blocker or a released record.
@@ -41,10 +45,12 @@ impl Census {
         Self { voters: voters.iter().copied().collect(), seen: Mutex::default() }
     }
 
+    pub(super) fn voters(&self) -> NodeSet {
+        self.voters
+    }
+
     pub(super) fn enter(&self, node: NodeId, key: &[u8], record: &[u8]) {
-        let Ok(resource) = Resource::of_record(key, usize::MAX) else { return };
-        let Ok(token) = Token::of_record(record) else { return };
-        let name = (resource, Box::from(Token::grant_in(record)));
+        let Some((name, token)) = parse(key, record) else { return };
 
         let Seen { incomplete, held, blocked, .. } = &mut *locked(&self.seen);
         let is_full = incomplete.len() >= REPAIRS && !incomplete.contains_key(&name);
@@ -64,6 +70,23 @@ impl Census {
         }
         if nodes != self.voters {
             incomplete.insert(name, (token, nodes));
+        }
+    }
+
+    /// Compares the `PTTL`s of an entered record's key, one for each voter.
+    pub(super) fn compare_expiries(&self, key: &[u8], record: &[u8], ttls_ms: impl Iterator<Item = i64>) {
+        // A key that is missing somewhere is uneven anyway.
+        let Ok(mut lefts) =
+            ttls_ms.map(|it| u64::try_from(it).map(Duration::from_millis)).collect::<Result<Vec<_>, _>>()
+        else {
+            return;
+        };
+        lefts.sort_unstable();
+
+        let is_outlasting = lefts.last().is_some_and(|longest| outlasts_lock(*longest, lefts[lefts.len() / 2]));
+        if is_outlasting && !AdoptedRecord::marks_release(record) {
+            let outlasting = &mut locked(&self.seen).outlasting;
+            outlasting.extend(parse(key, record).filter(|_| outlasting.len() < REPAIRS));
         }
     }
 
@@ -89,7 +112,8 @@ impl Census {
     }
 
     pub(crate) fn uneven(self) -> Vec<(Resource, Token)> {
-        let Seen { mut incomplete, held, blocked, with_data, lasting } = std::mem::take(&mut *locked(&self.seen));
+        let Seen { mut incomplete, mut outlasting, held, blocked, with_data, lasting } =
+            std::mem::take(&mut *locked(&self.seen));
         incomplete.retain(|(resource, _), (_, nodes)| {
             lasting.get(resource.as_bytes()).is_none_or(|lasting| lasting.intersection(*nodes).is_empty())
         });
@@ -106,12 +130,19 @@ impl Census {
             let is_copy = held.contains(&fingerprint(token));
             is_lock_key || !(is_beside_data || is_copy)
         });
-        incomplete.into_iter().map(|((resource, _), (token, _))| (resource, token)).collect()
+
+        outlasting.extend(incomplete.into_iter().map(|(name, (token, _))| (name, token)));
+        outlasting.into_iter().map(|((resource, _), token)| (resource, token)).collect()
     }
 
     fn is_majority(&self, nodes: NodeSet) -> bool {
         2 * nodes.len() > self.voters.len()
     }
+}
+
+fn parse(key: &[u8], record: &[u8]) -> Option<(Name, Token)> {
+    let name = (Resource::of_record(key, usize::MAX).ok()?, Box::from(Token::grant_in(record)));
+    Some((name, Token::of_record(record).ok()?))
 }
 
 /// Hashes a token without its prefix, which a copy may have added.

@@ -30,8 +30,8 @@ impl Refiller {
 
     /// Finds the uneven keys that last longer than any record.
     async fn check_expiries(&self, node: NodeId, quarantine: Duration, census: &Census) -> Refilled<()> {
-        // A repair's copy slightly outlasts its original.
-        let longest = quarantine + quarantine / 10;
+        // A repair's copy slightly outlasts its original, and a backward clock step prolongs every record.
+        let longest = quarantine + quarantine / 10 + self.set.clock_setback(node);
         for names in census.incomplete_on(node).chunks(REFILL_SCAN_BATCH) {
             for (name, ttl_ms) in names.iter().zip(self.set.ttls(node, names).await?) {
                 if ttl_ms == NO_EXPIRY {
@@ -70,12 +70,12 @@ impl Refiller {
         quarantine: Duration,
         census: Option<&Census>,
     ) -> Refilled<()> {
-        let enter = |name: &[u8], token: &[u8]| census.iter().for_each(|census| census.enter(node, name, token));
+        let mut records = Vec::new();
         let values = self.set.strings(node, &names).await?;
         let mut suspects = Vec::new();
         for (name, value) in names.into_iter().zip(values) {
             match value {
-                Some(token) if is_proxy_token(&token) => enter(&name, &token),
+                Some(token) if is_proxy_token(&token) => records.push((name, token)),
                 Some(_) if self.scope.trusts(&name) => {}
                 _ => suspects.push(name),
             }
@@ -86,8 +86,8 @@ impl Refiller {
             let found = self.set.read(node, chunk).await?;
             for (name, stored) in suspects.drain(..found.len()).zip(found) {
                 match &stored {
-                    Stored::Text(token, _) if is_proxy_token(token) => enter(&name, token),
-                    Stored::Set(readers, _) => readers.iter().for_each(|(token, _)| enter(&name, token)),
+                    Stored::Text(token, _) if is_proxy_token(token) => records.push((name.clone(), token.clone())),
+                    Stored::Set(readers, _) => records.extend(readers.iter().map(|it| (name.clone(), it.0.clone()))),
                     Stored::Nothing if !self.scope.trusts(&name) => absent_or_lasting.push(name.clone()),
                     _ => {}
                 }
@@ -97,10 +97,32 @@ impl Refiller {
             }
         }
 
-        if let Some(census) = census.filter(|census| !absent_or_lasting.is_empty() && !census.has_data(node))
+        let Some(census) = census else { return Ok(()) };
+        if !absent_or_lasting.is_empty()
+            && !census.has_data(node)
             && self.set.ttls(node, &absent_or_lasting).await?.contains(&NO_EXPIRY)
         {
             census.note_data(node);
+        }
+        self.enter_records(node, &records, census).await
+    }
+
+    /// Each record is a key and a token.
+    async fn enter_records(&self, node: NodeId, records: &[(Bytes, Bytes)], census: &Census) -> Refilled<()> {
+        records.iter().for_each(|(name, token)| census.enter(node, name, token));
+
+        // A renewal may come between two scans, so the first voter's scan reads every voter's expiries at once.
+        if records.is_empty() || census.voters().iter().next() != Some(node) {
+            return Ok(());
+        }
+        let keys = || records.chunk_by(|(one, _), (other, _)| one == other);
+        let names: Vec<Bytes> = keys().map(|records| records[0].0.clone()).collect();
+        let ttls = try_join_all(census.voters().iter().map(|voter| self.set.ttls(voter, &names))).await?;
+
+        for (index, records) in keys().enumerate() {
+            for (name, token) in records {
+                census.compare_expiries(name, token, ttls.iter().filter_map(|of_voter| of_voter.get(index).copied()));
+            }
         }
         Ok(())
     }

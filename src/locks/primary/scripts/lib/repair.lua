@@ -2,6 +2,7 @@
 
 local TOMBSTONE = require('lib.TOMBSTONE')
 local read_record = require('lib.read_record')
+local release_shared = require('lib.release_shared')
 local votes = require('lib.votes')
 
 local function is_rescue(id)
@@ -29,6 +30,20 @@ local function repair(keys, arguments)
   local is_vacant = state == votes.VACANT or state == votes.BLOCKED
   local claimant = id .. ' '
   local claim = claimant .. (redis.call('get', marker) or '')
+
+  if step == 'condemn' then
+    -- A key without an expiry is no record.
+    if state < 0 or redis.call('pttl', key) < 0 then return votes.RELATED end
+    redis.call('set', guard, string.format('%s %d', claim, state), 'px', millis)
+    return state
+  end
+
+  if step == 'delete' then
+    local condemned_by, left = found_guard:match('^(.*) (%d+)$')
+    if condemned_by ~= claim or state < 0 or state > tonumber(left) then return votes.RELATED end
+    if kind == 'shared' then release_shared(key, token) else redis.call('del', key) end
+    return state
+  end
 
   if step == 'claim' then
     -- A holder waits for a rescue, and the other repair's proxy may have died.
