@@ -170,8 +170,8 @@ rbreak: true # true or false
 users: [] # users, at most 256 of them
 
 auth:
-  # The password that clients must send with AUTH. Null or empty disables authentication, unless `users` is set. Cannot
-  # be combined with password_file.
+  # The password that clients must send with AUTH. If it is null or empty and there are no `users`, clients send the
+  # upstream's, if that has one. Cannot be combined with password_file.
   password: null # text
   # A file whose first line is the password.
   password_file: null # a path
@@ -179,6 +179,9 @@ auth:
   second_password: null # text
   # A file whose first line is the second password.
   second_password_file: null # a path
+  # Shows the status page to every machine. If the proxy has no password, it also serves every client, with the
+  # credentials in `upstream`.
+  allow_anonymous: false # true or false
 
 session:
   # Maximum time for which a SESSION lock is renewed.
@@ -242,7 +245,8 @@ limits:
   operations_per_primary: 65536 # operations, 64 to 16777216
 
 admin:
-  # Address of the HTTP server for metrics, health checks and the status page. It has no authentication.
+  # Address of the HTTP server for metrics, health checks and the status page. Only the page needs a password, from
+  # other machines.
   listen: null # a port (on loopback), host:port or unix:/path
 
 metrics:

@@ -48,6 +48,17 @@ pub enum Peer {
     Unix(PathBuf),
 }
 
+impl Peer {
+    /// Returns whether the peer has connected over loopback or a Unix socket. A dual-stack listener reports an IPv4 peer
+    /// by its mapped address, such as `::ffff:127.0.0.1`.
+    pub fn is_local(&self) -> bool {
+        match self {
+            Self::Tcp(address) => address.ip().to_canonical().is_loopback(),
+            Self::Unix(_) => true,
+        }
+    }
+}
+
 impl fmt::Display for Peer {
     /// Formats as `10.0.0.7:51234` or `[::1]:51234`. Unix sockets follow Redis: `/run/proxy.sock:0`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -120,6 +120,8 @@ pub struct Config {
     /// `auth.second_password`, or the content of `auth.second_password_file`: another password that clients may use,
     /// for password rotation. It requires `auth.password` to be set too.
     pub second_password: Option<Secret>,
+    /// `auth.allow_anonymous`: whether clients that the proxy cannot authenticate are served.
+    pub allow_anonymous: bool,
     /// `session.*`: how long session locks are renewed.
     pub session: SessionConfig,
     /// `rbreak`: whether clients may forcibly release other clients' locks with `RBREAK`.
@@ -157,12 +159,26 @@ impl Config {
 
     /// Returns all users that clients can authenticate as: those of `users`, and the one that `auth.*` defines.
     pub fn all_users(&self) -> Users {
-        Users::new(&self.users, self.password.iter().chain(&self.second_password).cloned().collect())
+        let passwords = self.password.iter().chain(&self.second_password).cloned().collect();
+        Users::new(&self.users, passwords).allowing_anonymous(self.allow_anonymous)
     }
 
     /// Whether the proxy answers `AUTH` itself, instead of relaying it.
     pub fn answers_auth(&self) -> bool {
         self.all_users().proxy_password() == crate::router::ProxyPassword::Required
+    }
+
+    /// Returns the warning for a listener on `address`, if other machines can reach it and the proxy has no password.
+    pub(crate) fn exposure_warning(&self, address: &Address) -> Option<&'static str> {
+        if address.is_local() || self.answers_auth() {
+            return None;
+        }
+        Some(if self.allow_anonymous {
+            "other machines may connect, and there is no auth.password"
+        } else {
+            "other machines are refused unless the upstream requires a password; set auth.password, or \
+             auth.allow_anonymous"
+        })
     }
 
     /// Returns the maximum number of connections to each primary.
@@ -227,6 +243,11 @@ pub struct Listen {
 }
 
 impl Listen {
+    /// Returns whether this listener's clients authenticate with certificates.
+    pub fn requires_certificate(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.files().client_ca.is_some())
+    }
+
     /// Returns whether this listener equals the default value of the `listen` setting.
     fn is_default(&self) -> bool {
         !self.locks_only && !self.replicas && self.tls.is_none() && self.address.to_string() == LISTEN_DEFAULT
@@ -237,6 +258,30 @@ impl From<Address> for Listen {
     /// Creates a listener with default options, which serves all commands.
     fn from(address: Address) -> Self {
         Self { address, locks_only: false, replicas: false, mode: None, group: None, tls: None }
+    }
+}
+
+/// The credentials with which the proxy connects to the upstream's servers. Those for sentinels do not count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct UpstreamSecrets {
+    /// Whether any server's address has a password.
+    pub has_password: bool,
+    /// Whether the proxy presents a client certificate to any server.
+    pub has_certificate: bool,
+}
+
+impl UpstreamSecrets {
+    /// Returns which credentials `upstream` has.
+    pub fn of(upstream: &Upstream) -> Self {
+        let servers: Vec<_> = match upstream {
+            Upstream::Service(service) => vec![(&service.password, &service.tls)],
+            _ => upstream.endpoints().iter().map(|server| (&server.password, &server.tls)).collect(),
+        };
+        let has_identity = |tls: &Arc<ClientTls>| tls.files().identity.is_some();
+        Self {
+            has_password: servers.iter().any(|(password, _)| password.is_some()),
+            has_certificate: servers.iter().any(|(_, tls)| tls.as_ref().is_some_and(has_identity)),
+        }
     }
 }
 
@@ -373,9 +418,6 @@ fn config(values: &mut Values) -> Option<Config> {
     let quorum = quorum(values, total, primaries_key(&primaries));
     let password = values.password(&keys::AUTH_PASSWORD, &keys::AUTH_PASSWORD_FILE);
     let users = values.users(password.is_some());
-    if password.is_none() && users.is_empty() && listen.iter().any(|listen| !listen.address.is_local()) {
-        values.warn(&keys::LISTEN, "other machines may connect, and there is no auth.password");
-    }
     let silence_timeout = duration(values, &keys::SILENCE_TIMEOUT_MS);
     let admin = values.admin();
     let config = Config {
@@ -417,6 +459,7 @@ fn config(values: &mut Values) -> Option<Config> {
         users,
         password,
         second_password: values.password(&keys::AUTH_SECOND_PASSWORD, &keys::AUTH_SECOND_PASSWORD_FILE),
+        allow_anonymous: values.boolean(&keys::AUTH_ALLOW_ANONYMOUS),
         session: SessionConfig {
             max_lifetime: duration_or_none(values, &keys::SESSION_MAX_LIFETIME_MS),
             client_silence: duration_or_none(values, &keys::SESSION_CLIENT_SILENCE_MS),
@@ -430,6 +473,7 @@ fn config(values: &mut Values) -> Option<Config> {
         log: values.log(),
         password_files: Vec::new(),
     };
+    check_exposure(values, &config);
     check_loops(values, &config);
     check_pairs(values, &config);
     Some(config)
@@ -532,6 +576,18 @@ fn quorum(values: &mut Values, total: usize, source: &Key) -> Option<Quorum> {
         values.warn(source, text);
     }
     Some(quorum)
+}
+
+/// Warns of addresses that other machines can reach without a password.
+fn check_exposure(values: &mut Values, config: &Config) {
+    let mut without_certificates = config.listen.iter().filter(|listen| !listen.requires_certificate());
+    if let Some(text) = without_certificates.find_map(|listen| config.exposure_warning(&listen.address)) {
+        values.warn(&keys::LISTEN, text);
+    }
+    if config.allow_anonymous && config.admin.as_ref().is_some_and(|address| !address.is_local()) {
+        let text = "with auth.allow_anonymous, other machines see the names of locks and of clients there";
+        values.warn(&keys::ADMIN_LISTEN, text);
+    }
 }
 
 /// Reports servers whose address is one on which the proxy itself listens.
@@ -717,7 +773,8 @@ impl Effective {
         // A server that stays configured until a restart may still use a file that the new configuration does not name.
         self.config.password_files.retain(|file| file.strong_count() > 0);
         self.config.password_files.extend(new.config.password_files.iter().cloned());
-        let Config { max_wait, users, password, second_password, rbreak, limits, log, .. } = new.config;
+        let Config { max_wait, users, password, second_password, allow_anonymous, rbreak, limits, log, .. } =
+            new.config;
         self.config = Config {
             max_ttl,
             is_max_ttl_explicit,
@@ -725,6 +782,7 @@ impl Effective {
             users,
             password,
             second_password,
+            allow_anonymous,
             rbreak,
             limits,
             log,

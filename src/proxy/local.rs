@@ -138,7 +138,7 @@ impl ServerView<'_> {
         let reason = self.authenticator.filter(|_| !snapshot.primaries.is_empty())?.why_clients_are_unverified()?;
         Some(format!(
             "the upstream decides which clients may take locks, and is not available ({reason}); to take locks without \
-             it, set auth.password or use a locks_only address"
+             it, set auth.password"
         ))
     }
 }

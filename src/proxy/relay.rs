@@ -6,6 +6,9 @@
 //! ([`Upstreams::share`], `shared`), and any other command moves its client to a dedicated connection. Both kinds are a
 //! [`Line`], and [`Lines`] chooses between them.
 //!
+//! The password in the upstream's address is the proxy's own. It is withheld from the connections of clients for which
+//! the proxy does not vouch ([`ConfiguredPassword`]), so that the upstream authenticates them.
+//!
 //! This module opens connections and runs health checks, so that it is known without an open connection whether the
 //! upstream is reachable and whether it requires a password. The traffic on a connection is handled by the session.
 //!
@@ -33,7 +36,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::cluster::ClusterCheck;
 use self::dial::Dialled;
-pub use self::dial::{ConnectOptions, Credentials, OpenError, Opened, implies_authenticated};
+pub use self::dial::{ConfiguredPassword, ConnectOptions, Credentials, OpenError, Opened, implies_authenticated};
 use self::hang::HangCheck;
 pub use self::line::{Line, LineChoice, LinePlan, Lines, NextRequest, Opening, ReplyBacklog};
 use self::replicas::ReadServers;
@@ -45,7 +48,7 @@ use self::sharing::moves::Moves;
 use self::sharing::pools::Pools;
 use self::sharing::reserve::{Login, Logins};
 pub use self::status::UpstreamStatus;
-use crate::config::{Address, Config, Endpoint, Tcp, Upstream, UpstreamDown, UpstreamSharing};
+use crate::config::{Address, Config, Endpoint, Tcp, Upstream, UpstreamDown, UpstreamSecrets, UpstreamSharing};
 use crate::counters::Counters;
 use crate::drain::Drain;
 use crate::limits::{
@@ -67,6 +70,10 @@ pub(crate) const UPSTREAM_CHECKS_PASSWORDS: &str = "if the upstream checks the c
 #[derive(Debug)]
 pub struct Upstreams {
     upstream: Upstream,
+    secrets: UpstreamSecrets,
+    /// Whether any configuration since the start has left authentication to the upstream. Health checks then also ask
+    /// without the configured password. Otherwise they do not, since the server would count each refusal as an error.
+    has_untrusted_clients: AtomicBool,
     chosen: watch::Sender<Chosen>,
     attachments: Arc<Attachments>,
     /// Whether clients share upstream connections for commands that have one reply, never block and leave no connection
@@ -115,6 +122,8 @@ impl Upstreams {
         pools.unread.set_limits(&config.limits);
         Some(Self {
             chosen: Chosen::new(&upstream),
+            secrets: UpstreamSecrets::of(&upstream),
+            has_untrusted_clients: (!config.all_users().are_trusted()).into(),
             upstream,
             attachments: Arc::default(),
             is_sharing: config.upstream_sharing == UpstreamSharing::On,
@@ -162,14 +171,20 @@ impl Upstreams {
         } else {
             timeout(self.answer_timeout, dialled).await.unwrap_or_else(|_| Err(self.timeout_error()))
         };
+        let is_withheld = options.configured_password == ConfiguredPassword::Withheld;
+        let is_anonymous = options.credentials.0.is_empty() && (is_withheld || !self.secrets.has_password);
         match &opened {
             Ok(opened) => {
                 self.counters.relay_connections.increment();
                 self.counters.relay_fences.add(u64::from(options.probe));
-                // Success with a client's password does not show that the server accepts clients without one.
-                if opened.is_authenticated && options.credentials == Credentials::default() {
+                // Success with a password does not show that the server accepts clients without one.
+                if opened.is_authenticated && is_anonymous {
                     self.health.set_auth_requirement(AuthRequirement::NoPassword);
                 }
+            }
+            // The configured database cannot be selected before the client's `AUTH`. The server is healthy.
+            Err(error) if is_withheld && error.requires_password() => {
+                self.health.set_auth_requirement(AuthRequirement::Password);
             }
             Err(error) => {
                 self.counters.relay_connect_failures.increment();
@@ -234,7 +249,10 @@ impl Upstreams {
         }
         if let Some(login) = login {
             login.mark_accepted();
-            if run.is_none() {
+            // A login without credentials also stands for the proxy's own user, whose rights this client lacks.
+            let is_stranger =
+                options.configured_password == ConfiguredPassword::Withheld && login.credentials.0.is_empty();
+            if run.is_none() && !is_stranger {
                 run = self.query_run_id(&mut server, endpoint, login).await?;
             }
         }
@@ -256,6 +274,21 @@ impl Upstreams {
     pub fn reconfigure(&self, config: &Config) {
         self.pools.unread.set_limits(&config.limits);
         self.needs_own_password.store(config.answers_auth(), Ordering::Relaxed);
+        if !config.all_users().are_trusted() && !self.has_untrusted_clients.swap(true, Ordering::Relaxed) {
+            self.health.is_checked.send_replace(false);
+            self.health.request_check();
+        }
+    }
+
+    /// Returns which credentials the proxy has for the upstream.
+    pub fn secrets(&self) -> UpstreamSecrets {
+        self.secrets
+    }
+
+    /// Waits for the first health check, but no longer than for a reply to one of the proxy's own queries.
+    pub async fn first_check(&self) {
+        let mut is_checked = self.health.is_checked.subscribe();
+        let _ = timeout(self.answer_timeout, is_checked.wait_for(|is_checked| *is_checked)).await;
     }
 
     /// Asks the upstream whether it requires a password that its address does not have.
@@ -341,8 +374,8 @@ impl Upstreams {
     }
 
     /// Returns the commands that restore the configured credentials and database after a `RESET`.
-    pub fn setup_commands(&self) -> Vec<Vec<Vec<u8>>> {
-        self.chosen.borrow().server().map(|server| dial::setup_commands(server)).unwrap_or_default()
+    pub fn setup_commands(&self, password: ConfiguredPassword) -> Vec<Vec<Vec<u8>>> {
+        self.chosen.borrow().server().map(|server| dial::setup_commands(server, password)).unwrap_or_default()
     }
 
     /// Returns the time by which the upstream must answer a query that the proxy sends now, such as the authentication
@@ -384,7 +417,7 @@ impl Upstreams {
         self.health.state()
     }
 
-    /// Returns whether the upstream requires a password, as last observed.
+    /// Returns whether the upstream requires a password of a client that has sent none, as last observed.
     pub fn auth_requirement(&self) -> AuthRequirement {
         self.health.auth_requirement()
     }
@@ -430,6 +463,7 @@ impl Upstreams {
         loop {
             let check = async {
                 let interval = self.check_health(&mut logged).await;
+                self.health.is_checked.send_replace(true);
                 self.pools.prune();
                 tokio::select! {
                     () = self.wait_for_check_trigger() => {}
@@ -503,12 +537,13 @@ impl Upstreams {
             }
         };
         // In this order, or another thread could take the previous server's lack of a password as confirmed.
-        self.health.set_auth_requirement(check.auth);
+        self.health.set_auth_requirement(check.anonymous);
         self.health.record_success();
         if check.auth == AuthRequirement::Password && self.needs_own_password.swap(false, Ordering::Relaxed) {
             tracing::warn!("{LACKS_PASSWORD}");
         }
-        if check.auth == AuthRequirement::Password && self.relays_holders_passwords.swap(false, Ordering::Relaxed) {
+        if check.anonymous == AuthRequirement::Password && self.relays_holders_passwords.swap(false, Ordering::Relaxed)
+        {
             tracing::warn!("{UPSTREAM_CHECKS_PASSWORDS}");
         }
         let is_replica = matches!(check.role, Ok(Role::Replica { .. }));
@@ -590,6 +625,8 @@ pub enum AuthRequirement {
 #[derive(Debug, Default)]
 struct UpstreamHealth {
     is_up: AtomicBool,
+    /// Whether a health check has ended, with any result, since the start or since `has_untrusted_clients` was set.
+    is_checked: watch::Sender<bool>,
     /// Whether what is known about the upstream's password requirement is current. Set when the server replies, and
     /// cleared when a connection fails or is lost, since the server may then have been replaced or reconfigured.
     is_confirmed: AtomicBool,

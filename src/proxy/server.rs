@@ -153,7 +153,7 @@ impl Server {
         let _adoption = start_adoption(&service);
         let services = Services::new(&service, replicas);
         for bound in listeners {
-            tasks.spawn(session::accept_loop(services.at(&bound), bound.listener, bound.configured.tls));
+            tasks.spawn(session::accept_loop(services.at(&bound), bound.listener, bound.configured));
         }
         log_primaries(&config, &primaries);
         let is_service = reloads.is_some();
@@ -448,8 +448,8 @@ async fn open(config: &Config, mut inherited: Inherited) -> Result<Vec<BoundList
             // A placeholder address, used only in error messages.
             let unknown = Listen::from(Address::Unix(socket.to_string().into()));
             let bound = BoundListener::new(socket.listen(), &unknown)?;
-            if config.password.is_none() && config.users.is_empty() && !bound.address.is_local() {
-                tracing::warn!(address = %bound.address, "other machines may connect, and there is no auth.password");
+            if let Some(warning) = config.exposure_warning(&bound.address) {
+                tracing::warn!(address = %bound.address, "{warning}");
             }
             listeners.push(bound);
         }
@@ -663,6 +663,9 @@ impl Services {
     /// Applies `config` to new connections. Existing connections keep their previous settings, except for `users`.
     fn reconfigure(&self, config: &Config, max_clients: usize) {
         let service = self.everything.borrow().reconfigured(config, max_clients);
+        if let Some(replicas) = &self.replicas.borrow().upstreams {
+            replicas.reconfigure(config);
+        }
         for other in [&self.locks_only, &self.replicas] {
             other.send_modify(|other| *other = service.with_upstreams(other.upstreams.clone()));
         }

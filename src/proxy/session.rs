@@ -24,6 +24,7 @@ mod in_order;
 mod listing;
 mod objections;
 mod operators;
+mod protection;
 mod service;
 mod session_locks;
 mod upstream;
@@ -46,6 +47,7 @@ use self::adopted::Refresh;
 use self::client::{ClientStage, ClientStream, ClientTimer, earlier};
 use self::closing::Idle;
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
+use self::protection::{Origin, needs_admission};
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
 pub use self::service::{ServerInfo, Service};
 use self::session_locks::{HeldLocks, SessionLocks};
@@ -74,9 +76,13 @@ pub fn follow_mode(script: &[u8]) {
 }
 
 /// Serves a new client until its connection is closed and all its commands have completed.
-async fn serve(service: Arc<Service>, socket: Socket, peer: Peer, id: u64) {
+async fn serve(service: Arc<Service>, socket: Socket, peer: Peer, origin: Origin, id: u64) {
+    if let Some(upstreams) = origin.awaited_upstream(&service) {
+        // Boxed, so that the wait's memory is freed before the session begins.
+        Box::pin(upstreams.first_check()).await;
+    }
     // Boxed: a future reserves space for a value at every move.
-    let session = Box::new(Session::new(service, socket, &peer, id));
+    let session = Box::new(Session::new(service, socket, &peer, origin, id));
     let client = session.connection.client();
     // The task's waker never changes (see `InOrder`), so it is registered only once.
     poll_fn(|context| {
@@ -101,6 +107,9 @@ struct Session {
     client: ClientStream,
     connection: Connection,
     user_updates: UserUpdates,
+    origin: Origin,
+    /// Whether protected mode has admitted the client.
+    is_admitted: bool,
     replies: ReplyQueue<LockReply>,
     refresh: Refresh,
     key_queues: KeyQueues<QueuedCommand>,
@@ -128,7 +137,7 @@ struct Session {
 }
 
 impl Session {
-    fn new(service: Arc<Service>, socket: Socket, peer: &Peer, id: u64) -> Self {
+    fn new(service: Arc<Service>, socket: Socket, peer: &Peer, origin: Origin, id: u64) -> Self {
         // These two calls fail only if the connection is already dead, which the first read reports too.
         if let Err(error) = socket.configure(&service.tcp) {
             tracing::debug!(%peer, %error, "cannot set socket options");
@@ -141,6 +150,8 @@ impl Session {
         Self {
             connection: Connection::new(registration, users),
             user_updates,
+            origin,
+            is_admitted: false,
             idle: Idle::new(service.limits.idle_timeout),
             relay: service.upstreams.clone().map(|upstreams| UpstreamRelay::new(upstreams, &service.limits)),
             locks: SessionLocks::new(Arc::clone(&service.coordinator)),
@@ -176,6 +187,9 @@ impl Session {
             // After the read, so that a request that was sent after a reload is checked against the new users.
             if self.user_updates.is_pending() {
                 self.reload_users();
+            }
+            if !self.is_admitted {
+                self.screen();
             }
             self.decide();
             // Start locks: a command sends its requests to the primaries when its future is first polled.
@@ -386,6 +400,7 @@ impl Session {
             return self.refuse(error);
         }
         match route {
+            Route::Lock(command) if !self.is_admitted && needs_admission(&command) => self.refuse_unverified(),
             Route::Lock(command @ (LockCommand::Adoption(_) | LockCommand::Switch(_))) => self.enter(command, now),
             Route::Lock(_) if !self.service.coordinator.has_primaries() => {
                 self.reply(&CommandError::NoPrimaries.into());

@@ -162,7 +162,8 @@ async fn sentinel_failover_is_followed() {
     // An unreachable sentinel and one with an invalid host name (too long to be sent to a resolver) must be skipped.
     let (unreachable, invalid) = ("127.0.0.1:1", format!("{}:26379", "x".repeat(64)));
     let sentinels = format!("'{unreachable}', '{invalid}', 'redis://:watch@{}'", sentinel.address());
-    let proxy = proxy_by_file(&format!("{{sentinels: [{sentinels}], service: {SERVICE}, password: data}}")).await;
+    let upstream = format!("{{sentinels: [{sentinels}], service: {SERVICE}, password: data}}");
+    let proxy = start_by_file(options().await.set("auth.allow_anonymous", true), &upstream).await;
     eventually(async || writes_to(&proxy, &first).await, "the primary to be found").await;
     let mut client = proxy.connect().await;
     assert_eq!(client.call(&["SET", "k", "v"]).await, Value::ok());

@@ -63,8 +63,8 @@ impl Proxy {
         // itself.
         match proxy.ask(&Status::REQUEST, PING_TIMEOUT).await {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error),
-            // The proxy has closed the connection after this error, so the real request would not repeat it.
-            Err(error) if error.to_string().starts_with("ERR max number of clients") => Err(error),
+            // The proxy has closed the connection after these errors, so the real request would not repeat them.
+            Err(error) if CLOSING_ERRORS.iter().any(|code| error.to_string().starts_with(code)) => Err(error),
             _ => Ok(proxy),
         }
     }
@@ -98,6 +98,9 @@ impl Proxy {
         }
     }
 }
+
+/// The errors to `INFO redlock` with which a proxy may turn a new connection away.
+const CLOSING_ERRORS: [&str; 3] = ["ERR max number of clients", "DENIED", "UPSTREAMDOWN"];
 
 /// Waits up to `time_limit` for a reply, and turns timeouts and protocol errors into messages for the operator.
 async fn within<T>(time_limit: Duration, answer: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -354,14 +354,17 @@ keys! {
         "The users, each with a name, a password, and the locks that it may take, inspect and break. If empty, every \
          client has every right.";
     AUTH_PASSWORD: Special = "auth.password", "", Special(Kind::Secret),
-        "The password that clients must send with AUTH. Null or empty disables authentication, unless `users` is \
-         set. Cannot be combined with password_file.";
+        "The password that clients must send with AUTH. If it is null or empty and there are no `users`, clients send \
+         the upstream's, if that has one. Cannot be combined with password_file.";
     AUTH_PASSWORD_FILE: Special = "auth.password_file", "", Special(Kind::SecretFile),
         "A file whose first line is the password.";
     AUTH_SECOND_PASSWORD: Special = "auth.second_password", "", Special(Kind::Secret),
         "An additional accepted password, for password rotation.";
     AUTH_SECOND_PASSWORD_FILE: Special = "auth.second_password_file", "", Special(Kind::SecretFile),
         "A file whose first line is the second password.";
+    AUTH_ALLOW_ANONYMOUS: Boolean = "auth.allow_anonymous", "", Boolean(false),
+        "Shows the status page to every machine. If the proxy has no password, it also serves every client, with the \
+         credentials in `upstream`.";
     SESSION_MAX_LIFETIME_MS: Integer = "session.max_lifetime_ms", "milliseconds",
         Integer::or_off(limits::SESSION_MAX_LIFETIME_MS, limits::SESSION_MAX_LIFETIME_MS_DEFAULT),
         "Maximum time for which a SESSION lock is renewed.";
@@ -438,7 +441,8 @@ keys! {
         Integer::within(limits::OPERATIONS_PER_PRIMARY, limits::OPERATIONS_PER_PRIMARY_DEFAULT),
         "Maximum number of operations that are queued or in flight per primary.";
     ADMIN_LISTEN: Special = "admin.listen", "", Special(Kind::Address),
-        "Address of the HTTP server for metrics, health checks and the status page. It has no authentication.";
+        "Address of the HTTP server for metrics, health checks and the status page. Only the page needs a password, \
+         from other machines.";
     METRICS_LOCK_PATTERNS: Texts = "metrics.lock_patterns", "patterns", Texts(limits::LOCK_PATTERNS),
         "Patterns of lock names, such as `job:*`, with metrics of their own.";
     LOG_LEVEL: Special = "log.level", "", Special(Kind::Filter(limits::LOG_LEVEL_DEFAULT)),

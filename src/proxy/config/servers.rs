@@ -556,9 +556,6 @@ impl Values {
             },
         });
         let address = address.flatten();
-        if address.as_ref().is_some_and(|address| !address.is_local()) {
-            self.warn(key, "whoever can connect there sees the names of locks and of clients, without a password");
-        }
         self.show(key, address.as_ref().map_or("null".to_owned(), |address| quote(&address.to_string())));
         address
     }

@@ -3,6 +3,7 @@
 //! As in Redis, `AUTH password` means the user `default`. Without `users`, that is the only user: it has every right,
 //! and the passwords of the `auth` section.
 
+use std::hint::black_box;
 use std::sync::Arc;
 
 use super::adopt::pattern_warning;
@@ -34,6 +35,7 @@ pub struct Users {
     all: Vec<Arc<User>>,
     are_configured: bool,
     password: ProxyPassword,
+    allows_anonymous: bool,
 }
 
 impl Users {
@@ -48,7 +50,20 @@ impl Users {
         }
         let password =
             if are_configured || has_password { ProxyPassword::Required } else { ProxyPassword::NotRequired };
-        Self { all, are_configured, password }
+        Self { all, are_configured, password, allows_anonymous: false }
+    }
+
+    /// Applies `auth.allow_anonymous`.
+    #[must_use]
+    pub fn allowing_anonymous(self, allows_anonymous: bool) -> Self {
+        Self { allows_anonymous, ..self }
+    }
+
+    /// Returns the user `name` if `password` is one of its passwords. A user without passwords may log in with any.
+    pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
+        let user = self.find(name)?;
+        let matches = |one: &Secret| constant_time_eq(password, one.expose().as_bytes());
+        user.passwords.iter().fold(user.passwords.is_empty(), |any, one| any | matches(one)).then_some(user)
     }
 
     /// Returns the user with this name, if there is one.
@@ -70,6 +85,27 @@ impl Users {
     pub fn proxy_password(&self) -> ProxyPassword {
         self.password
     }
+
+    /// Returns whether `auth.allow_anonymous` is set.
+    pub fn allows_anonymous(&self) -> bool {
+        self.allows_anonymous
+    }
+
+    /// Returns whether the proxy vouches for its clients, because it authenticates them or is told not to. Only then may
+    /// they use its own credentials for the upstream.
+    pub fn are_trusted(&self) -> bool {
+        self.password == ProxyPassword::Required || self.allows_anonymous
+    }
+}
+
+/// Constant-time comparison. The running time depends only on the client's input, so it reveals neither where the two
+/// differ nor the password's length.
+fn constant_time_eq(given: &[u8], password: &[u8]) -> bool {
+    let mut difference = u8::from(given.len() != password.len());
+    for (given, right) in given.iter().zip(password.iter().cycle()) {
+        difference |= black_box(given ^ right);
+    }
+    black_box(difference) == 0
 }
 
 /// The fields of one entry of `users`, each valid by itself.

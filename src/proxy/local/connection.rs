@@ -2,7 +2,6 @@
 //! and `ECHO`.
 
 use std::collections::BTreeSet;
-use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -58,6 +57,11 @@ impl Connection {
         self.proxy_password() == ProxyPassword::Required
     }
 
+    /// Returns whether the proxy vouches for this connection; see [`Users::are_trusted`].
+    pub fn is_trusted(&self) -> bool {
+        self.users.are_trusted()
+    }
+
     /// Returns whether the `users` setting applies to this connection. If not, it has every right once authenticated.
     pub fn has_users(&self) -> bool {
         self.users.are_configured()
@@ -100,7 +104,7 @@ impl Connection {
 
     /// Switches to the user `name` if `password` is right, and otherwise changes nothing.
     fn authenticate(&mut self, name: &[u8], password: &[u8]) -> Result<(), Refusal> {
-        let Some(user) = self.users.find(name).filter(|user| is_password_of(user, password)).cloned() else {
+        let Some(user) = self.users.authenticate(name, password).cloned() else {
             return Err(Refusal::authentication("WRONGPASS invalid username-password pair or user is disabled."));
         };
         self.set_user(Some(user));
@@ -250,22 +254,6 @@ pub(super) fn auth(arguments: &[Bytes], connection: &mut Connection) -> Result<R
         _ => return Err(CommandError::Syntax.into()),
     }
     Ok(Reply::OK)
-}
-
-/// Returns whether `given` is one of the passwords of `user`. A user without passwords may log in with any.
-fn is_password_of(user: &User, given: &[u8]) -> bool {
-    let passwords = &user.passwords;
-    passwords.iter().fold(passwords.is_empty(), |any, one| any | constant_time_eq(given, one.expose().as_bytes()))
-}
-
-/// Constant-time comparison. The running time depends only on the client's input, so it reveals neither where the two
-/// differ nor the password's length.
-fn constant_time_eq(given: &[u8], password: &[u8]) -> bool {
-    let mut difference = u8::from(given.len() != password.len());
-    for (given, right) in given.iter().zip(password.iter().cycle()) {
-        difference |= black_box(given ^ right);
-    }
-    black_box(difference) == 0
 }
 
 /// Maximum number of bytes of an unknown word that an error message quotes.

@@ -25,6 +25,8 @@ pub struct ConnectOptions {
     pub name: Bytes,
     /// The client's library name and version; empty if not set.
     pub library: [Bytes; 2],
+    /// Whether to log in with the password in the upstream's address.
+    pub configured_password: ConfiguredPassword,
     /// The credentials that the client authenticated with.
     pub credentials: Credentials,
     /// The database that the client selected, if any.
@@ -39,6 +41,22 @@ impl ConnectOptions {
     /// the server is busy with a script. The server then refuses the commands that set them.
     pub(crate) fn bare(self) -> Self {
         Self { name: Bytes::new(), library: Default::default(), database: Some(0), ..self }
+    }
+}
+
+/// What a connection does with the password in the upstream's address.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum ConfiguredPassword {
+    /// It is sent, if there is one. The connection is the proxy's own, or that of a client for which the proxy vouches.
+    #[default]
+    Sent,
+    /// There is one, but the client must authenticate to the upstream itself.
+    Withheld,
+}
+
+impl ConfiguredPassword {
+    fn auth_command(self, endpoint: &Endpoint) -> Option<Vec<Vec<u8>>> {
+        auth_command(endpoint).filter(|_| self == Self::Sent)
     }
 }
 
@@ -192,12 +210,17 @@ impl OpenError {
         matches!(&self.reason, OpenReason::Rejected(words) if refusals.iter().any(|code| words.starts_with(code)))
     }
 
-    /// Returns the server's `BUSY` error, if it refuses commands because a script is running.
-    pub fn busy(&self) -> Option<&str> {
+    /// Returns the server's error, if it has refused a handshake command.
+    pub(crate) fn rejection(&self) -> Option<&str> {
         match &self.reason {
-            OpenReason::Rejected(words) if words.starts_with("BUSY ") => Some(words),
+            OpenReason::Rejected(words) => Some(words),
             _ => None,
         }
+    }
+
+    /// Returns the server's `BUSY` error, if it refuses commands because a script is running.
+    pub fn busy(&self) -> Option<&str> {
+        self.rejection().filter(|words| words.starts_with("BUSY "))
     }
 
     pub(crate) fn system(address: &Address, error: &io::Error) -> Self {
@@ -255,7 +278,7 @@ pub(crate) async fn set_up(
     let mut script = Vec::new();
     let mut optional = Vec::new();
     if previous.is_none() {
-        script.extend(auth_command(endpoint));
+        script.extend(options.configured_password.auth_command(endpoint));
         let words: Vec<&[u8]> =
             std::iter::once(&b"AUTH"[..]).chain(options.credentials.0.iter().map(AsRef::as_ref)).collect();
         script.extend((words.len() > 1).then(|| command(&words)));
@@ -344,8 +367,8 @@ async fn probe(server: &mut Conversation, endpoint: &Endpoint) -> Result<Option<
 }
 
 /// Returns the commands that restore the configured credentials and database after a `RESET`.
-pub(crate) fn setup_commands(endpoint: &Endpoint) -> Vec<Vec<Vec<u8>>> {
-    auth_command(endpoint).into_iter().chain(database(endpoint)).collect()
+pub(crate) fn setup_commands(endpoint: &Endpoint, password: ConfiguredPassword) -> Vec<Vec<Vec<u8>>> {
+    password.auth_command(endpoint).into_iter().chain(database(endpoint)).collect()
 }
 
 fn database(endpoint: &Endpoint) -> Option<Vec<Vec<u8>>> {

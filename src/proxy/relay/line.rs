@@ -157,6 +157,8 @@ pub struct NextRequest<'a> {
     /// Maximum length of a relayed argument, in bytes.
     pub max_bulk_bytes: usize,
     pub credentials: &'a Credentials,
+    /// Whether the proxy logs in to the upstream for the client.
+    pub is_logged_in: bool,
     /// Whether the client must keep its dedicated upstream connection, because that holds state that cannot be restored
     /// on another.
     pub is_pinned: bool,
@@ -469,7 +471,7 @@ impl Sharing {
         let NextRequest { command, backlog, .. } = *next;
         // A server may reject an unauthenticated client's request before it has read all of it, so such a client must
         // not share.
-        let needs_password = upstreams.needs_password_for(next.credentials);
+        let needs_password = !next.is_logged_in && upstreams.needs_password_for(next.credentials);
         let has_dedicated = line.is_some_and(Line::keeps_state) && self.need != LineNeed::Bare;
         let (mut need, extent) = match command {
             Some(command) if command.is_plain() && !needs_password => {

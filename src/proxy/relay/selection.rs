@@ -57,7 +57,10 @@ pub(crate) enum ChosenServer {
 /// The result of a health check of one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServerHealth {
+    /// Whether the server requires a password that its address does not have.
     pub(crate) auth: AuthRequirement,
+    /// Whether the server requires a password of a client that has sent none. `Unknown` if it was not asked.
+    pub(crate) anonymous: AuthRequirement,
     /// The server's role, or the reason why it is unknown.
     pub(crate) role: Result<Role, String>,
 }
@@ -212,8 +215,17 @@ impl Upstreams {
     pub(crate) async fn check_server(&self, server: &Endpoint) -> Result<ServerHealth, OpenError> {
         let check = async {
             self.reject_own(server).await?;
-            let mut conversation = self.connect(server).await?;
+            let mut conversation = self.reach(server).await?;
+            let mut anonymous = AuthRequirement::Unknown;
+            if server.password.is_some() && self.has_untrusted_clients.load(Ordering::Relaxed) {
+                anonymous = dial::auth_requirement(&mut conversation, server).await?;
+            }
+
+            let mut conversation = dial::set_up(conversation, server, None, &ConnectOptions::default()).await?.server;
             let auth = dial::auth_requirement(&mut conversation, server).await?;
+            if server.password.is_none() {
+                anonymous = auth;
+            }
             let role = match auth {
                 AuthRequirement::Password => Err("demands a password".to_owned()),
                 _ => role(&mut conversation).await.map_err(|error| OpenError::system(&server.address, &error))?,
@@ -221,16 +233,20 @@ impl Upstreams {
             if let Some(check) = self.cluster_check.as_ref().filter(|_| auth != AuthRequirement::Password) {
                 check.ask(&mut conversation).await.map_err(|error| OpenError::system(&server.address, &error))?;
             }
-            Ok(ServerHealth { auth, role })
+            Ok(ServerHealth { auth, anonymous, role })
         };
         self.with_answer_timeout(server, check).await
     }
 
     pub(crate) async fn connect(&self, server: &Endpoint) -> Result<Conversation, OpenError> {
+        let dialled = dial::set_up(self.reach(server).await?, server, None, &ConnectOptions::default()).await;
+        dialled.map(|dialled| dialled.server)
+    }
+
+    async fn reach(&self, server: &Endpoint) -> Result<Conversation, OpenError> {
         // Stay within the health check's timeout, or a stalled TLS handshake would be reported as a generic timeout.
         let limit = self.connect_timeout.min(self.answer_timeout);
-        let dialled = dial::dial(server, &self.tcp, limit, &ConnectOptions::default(), self.reply_nesting).await;
-        dialled.map(|dialled| dialled.server)
+        dial::reach(server, &self.tcp, limit, self.reply_nesting).await
     }
 
     pub(crate) async fn with_answer_timeout<T>(

@@ -27,6 +27,8 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
     });
     Arc::new(Upstreams {
         chosen: Chosen::new(&upstream),
+        secrets: UpstreamSecrets::of(&upstream),
+        has_untrusted_clients: false.into(),
         upstream,
         attachments: Arc::default(),
         is_sharing: false,
@@ -104,7 +106,8 @@ async fn connection_setup_follows_the_credentials() {
     };
     let (opened, _stream) = tokio::join!(Arc::clone(&upstreams).open(options), server);
     assert!(opened.expect("a connection").is_authenticated);
-    assert_eq!((upstreams.state(), upstreams.auth_requirement()), (UpstreamState::Up, AuthRequirement::NoPassword));
+    // A reply after the configured password does not show whether the server requires one.
+    assert_eq!((upstreams.state(), upstreams.auth_requirement()), (UpstreamState::Up, AuthRequirement::Unknown));
     assert_eq!(upstreams.counters.relay_connections.value(), 1);
 }
 
@@ -201,7 +204,11 @@ async fn refused_probe_shows_that_a_password_is_needed() {
     assert_eq!(server, upstreams.chosen.borrow().server().cloned());
     assert_eq!(
         check,
-        Ok(selection::ServerHealth { auth: AuthRequirement::Password, role: Err("demands a password".to_owned()) })
+        Ok(selection::ServerHealth {
+            auth: AuthRequirement::Password,
+            anonymous: AuthRequirement::Password,
+            role: Err("demands a password".to_owned())
+        })
     );
 }
 

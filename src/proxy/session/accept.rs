@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Service;
 use super::closing::discard;
 use super::in_order::{InOrder, Lobby};
+use super::protection::Origin;
+use crate::config::Listen;
 use crate::limits::{ACCEPT_BACKOFF, HANDSHAKE, LINGERING_CLOSE, LINGERING_REJECTIONS, TLS_HANDSHAKE};
 use crate::net::{Listener, Peer, Socket};
 use crate::tls::{Failure, ServerTls};
@@ -27,13 +29,9 @@ const REJECTION: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// Accepts clients until the drain begins, including those that are connecting at that moment, then waits for all
 /// sessions to end. Dropping the future aborts the sessions.
-pub(crate) async fn accept_loop(
-    services: watch::Receiver<Arc<Service>>,
-    listener: Listener,
-    tls: Option<Arc<ServerTls>>,
-) {
+pub(crate) async fn accept_loop(services: watch::Receiver<Arc<Service>>, listener: Listener, configured: Listen) {
     let mut clients =
-        Accepted { services, tls, sessions: JoinSet::new(), lobby: Arc::default(), rejected: JoinSet::new() };
+        Accepted { services, configured, sessions: JoinSet::new(), lobby: Arc::default(), rejected: JoinSet::new() };
     clients.accept_until_drained(&listener).await;
     drop(listener);
     while let Some(ended) = clients.sessions.join_next().await {
@@ -47,8 +45,8 @@ struct Accepted {
     /// Provides each new client with the proxy's shared state and current configuration. Updated when the configuration
     /// is reloaded.
     services: watch::Receiver<Arc<Service>>,
-    /// The TLS configuration, if this listener requires TLS.
-    tls: Option<Arc<ServerTls>>,
+    /// This listener's entry in `listen`.
+    configured: Listen,
     sessions: JoinSet<()>,
     lobby: Arc<Lobby>,
     /// Tasks that close the connections of clients rejected at the connection limit. Each discards input for a while,
@@ -104,7 +102,8 @@ impl Accepted {
         let service = Arc::clone(&self.services.borrow());
         service.counters.total_connections_received.increment();
         if let Some(permit) = service.connection_permits.take() {
-            let tls = self.tls.clone();
+            let tls = self.configured.tls.clone();
+            let origin = Origin::of(&peer, &self.configured);
             let id = service.clients.next_id();
             self.sessions.spawn(InOrder::new(Arc::clone(&self.lobby), async move {
                 let socket = match tls {
@@ -113,7 +112,7 @@ impl Accepted {
                     Some(tls) => Box::pin(begin_tls(&service, socket, &peer, &tls)).await,
                 };
                 if let Some(socket) = socket {
-                    super::serve(service, socket, peer, id).await;
+                    super::serve(service, socket, peer, origin, id).await;
                 }
                 drop(permit);
             }));
@@ -121,7 +120,7 @@ impl Accepted {
         }
         service.report_rejection(&peer);
         let has_room = self.rejected.len() < LINGERING_REJECTIONS;
-        match self.tls.clone() {
+        match self.configured.tls.clone() {
             // The limit on these tasks also bounds the handshakes that rejected clients cost.
             Some(tls) if has_room => {
                 self.rejected.spawn(async move {

@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, watch};
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
 use super::adopted::{NameChecks, Peers, SetnxLocks, Switches, UpstreamProbe};
 use super::objections::Objections;
+use super::protection::requires_password;
 use super::upstream::Unblocker;
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
@@ -58,8 +59,10 @@ pub struct Service {
     pub(crate) tcp: Tcp,
     /// The upstream connections; `None` if the proxy serves only locks.
     pub(crate) upstreams: Option<Arc<Upstreams>>,
-    /// Whether readiness disregards the upstream, because it describes a proxy that also has a `locks_only` listener.
-    is_ready_without_upstream: bool,
+    /// The configured upstream, which also protects the locks on a listener that does not relay to it.
+    main_upstreams: Option<Arc<Upstreams>>,
+    /// Whether readiness describes a proxy that also has a `locks_only` listener.
+    counts_locks_only: bool,
     pub(super) unblocker: Arc<Unblocker>,
     /// Number of clients that are to be disconnected for shutdown, but are still waiting for replies from the upstream.
     pub(super) unanswered: Arc<AtomicUsize>,
@@ -139,8 +142,9 @@ impl Service {
             command_limits: CommandLimits::new(config.limits.key_bytes, config.max_ttl, config.drift, config.max_wait),
             max_ttl,
             tcp: config.tcp,
+            main_upstreams: upstreams.clone(),
             upstreams,
-            is_ready_without_upstream: false,
+            counts_locks_only: false,
             unblocker: Arc::default(),
             unanswered: Arc::default(),
             listing: Arc::new(Semaphore::new(1)),
@@ -183,8 +187,28 @@ impl Service {
     /// Returns a copy of this service for the admin server, which reports the proxy as ready if locks can be taken on
     /// any of its listeners.
     pub fn for_admin(&self, config: &Config) -> Arc<Self> {
-        let is_ready_without_upstream = config.listen.iter().any(|listen| listen.locks_only);
-        Arc::new(Self { is_ready_without_upstream, ..self.clone() })
+        let counts_locks_only = config.listen.iter().any(|listen| listen.locks_only);
+        Arc::new(Self { counts_locks_only, ..self.clone() })
+    }
+
+    /// Returns the upstream whose protection extends to this service's clients.
+    pub(super) fn protecting_upstream(&self) -> Option<&Upstreams> {
+        self.upstreams.as_deref().or(self.main_upstreams.as_deref())
+    }
+
+    /// Returns the users of the current configuration.
+    pub(crate) fn current_users(&self) -> Arc<Users> {
+        Arc::clone(&self.users.borrow())
+    }
+
+    /// Returns the upstream, if new clients can take locks only after it has authenticated them.
+    fn authenticator(&self) -> Option<&Upstreams> {
+        let upstreams = self.upstreams.as_deref()?;
+        let users = self.users.borrow();
+        let checks_passwords = users.proxy_password() == ProxyPassword::Required;
+        let logs_clients_in = users.are_trusted() && upstreams.secrets().has_password;
+        let serves_locks_only = self.counts_locks_only && (users.are_trusted() || !requires_password(upstreams));
+        (!checks_passwords && !logs_clients_in && !serves_locks_only).then_some(upstreams)
     }
 
     /// Applies the reloadable settings, and returns the service for clients that connect from now on.
@@ -242,10 +266,7 @@ impl Service {
             clients: &self.clients,
             latency: &self.latency,
             upstream: self.upstreams.as_ref().map(|upstreams| upstreams.state()),
-            authenticator: self.upstreams.as_deref().filter(|_| {
-                !self.is_ready_without_upstream
-                    && matches!(self.users.borrow().proxy_password(), ProxyPassword::NotRequired)
-            }),
+            authenticator: self.authenticator(),
             primaries: &*self.primaries,
         }
     }
@@ -269,6 +290,8 @@ pub(super) struct LogOnce {
     rejection: Mutex<Option<Instant>>,
     /// When a `NOPERM` error was last logged.
     no_permission: Mutex<Option<Instant>>,
+    /// When a refusal by protected mode was last logged.
+    denial: Mutex<Option<Instant>>,
     /// When an undecided renewal was last logged.
     undecided_renewal: Mutex<Option<Instant>>,
     unadopted: Mutex<HashSet<&'static str>>,
@@ -293,6 +316,14 @@ impl Service {
         if may_log(&self.log_once.rejection) {
             let limit = self.server_info.max_clients;
             tracing::warn!(%peer, limit, "a client is rejected: limits.connections is reached; this is logged at most once a second");
+        }
+    }
+
+    /// Counts a client that protected mode refuses with `error`, and logs it, at most once a second.
+    pub(super) fn report_denial(&self, client: &Client, error: &str) {
+        self.counters.errors_auth.increment();
+        if may_log(&self.log_once.denial) {
+            tracing::warn!(client = client.named(), error, "a client is refused; this is logged at most once a second");
         }
     }
 

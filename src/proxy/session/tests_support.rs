@@ -326,7 +326,8 @@ impl Proxy {
             Service::new(&config, coordinator, counters, Drain::default(), server_info, MaxTtl::new(&config), snapshot);
         let listener = Listener::bind(&config.listen[0].address).await.expect("a free port");
         let address = listener.local_address().expect("a bound address");
-        let accepting = tokio::spawn(accept_loop(watch::Sender::new(Arc::clone(&service)).subscribe(), listener, None));
+        let services = watch::Sender::new(Arc::clone(&service)).subscribe();
+        let accepting = tokio::spawn(accept_loop(services, listener, config.listen[0].clone()));
         Self { service, primaries, address, accepting, renewals }
     }
 

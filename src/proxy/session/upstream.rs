@@ -62,7 +62,9 @@ use crate::command::CommandError;
 use crate::config::Limits;
 use crate::local::Connection;
 use crate::protocol::{ProtocolError, Reply, RequestDelimiter, Version};
-use crate::relay::{ConnectOptions, Credentials, Line, Lines, MonitorFilter, OpenError, Opened, Opening, Upstreams};
+use crate::relay::{
+    ConfiguredPassword, ConnectOptions, Credentials, Line, Lines, MonitorFilter, OpenError, Opened, Opening, Upstreams,
+};
 use crate::router::{LocalRequest, Route};
 
 /// An action that the session must perform for its relay. Replies already received from the upstream go to the client
@@ -364,6 +366,26 @@ impl UpstreamRelay {
         }
     }
 
+    /// Returns what the upstream connections of this client do with the password in the upstream's address.
+    fn configured_password(&self, connection: &Connection) -> ConfiguredPassword {
+        if self.withholds_password(connection) { ConfiguredPassword::Withheld } else { ConfiguredPassword::Sent }
+    }
+
+    /// Returns whether the proxy has a password for the upstream that this client may not use.
+    fn withholds_password(&self, connection: &Connection) -> bool {
+        self.upstreams.secrets().has_password && !connection.is_trusted()
+    }
+
+    /// Returns whether the proxy logs in to the upstream for this client.
+    fn logs_in(&self, connection: &Connection) -> bool {
+        self.upstreams.secrets().has_password && connection.is_trusted()
+    }
+
+    /// Returns whether this client may take locks without the upstream's confirmation that it is authenticated.
+    fn needs_no_confirmation(&self, connection: &Connection) -> bool {
+        connection.is_authenticated_by_proxy() || self.logs_in(connection)
+    }
+
     /// Starts opening the connection, with a handshake that replays the client's settings.
     fn open(&mut self, connection: &Connection, probe: Probe) {
         self.open_as(connection, probe, self.client_state.identity().credentials.clone());
@@ -374,8 +396,15 @@ impl UpstreamRelay {
         let library = [details.library_name, details.library_version];
         let database = self.client_state.identity().database;
         let probe = probe == Probe::Send;
-        let options =
-            ConnectOptions { version: connection.version(), name: details.name, library, credentials, database, probe };
+        let options = ConnectOptions {
+            version: connection.version(),
+            name: details.name,
+            library,
+            configured_password: self.configured_password(connection),
+            credentials,
+            database,
+            probe,
+        };
         self.mode = Mode::new(options.version);
         match self.lines.open(&self.upstreams, options) {
             Ok(opened) => self.opened(Ok(opened)),

@@ -56,7 +56,11 @@ impl Session {
         if !users.are_configured() && !self.connection.has_users() {
             return;
         }
-        let Some(previous) = self.connection.set_users(users) else { return };
+        let Some(previous) = self.connection.set_users(users) else {
+            // The client has not authenticated, and the proxy may no longer ask it to.
+            self.is_admitted = false;
+            return;
+        };
         let reason = match self.connection.user() {
             None => "its user was removed, or now needs a password",
             Some(user) if !self.may_continue(&previous.rights, &user.rights) => {

@@ -63,6 +63,8 @@ class World:
         primaries = ", ".join(f'"unix:{self.folder}/{name}.sock"' for name in "123")
         (self.folder / "proxy.yaml").write_text(
             f"primaries: [{primaries}]\nupstream: unix:{self.folder}/upstream.sock\nnew_set: at_once\n"
+            # One recipe reaches its proxies at addresses other than loopback.
+            "auth: {allow_anonymous: true}\n"
             # Long timeouts, so that a busy machine does not fail a recipe.
             "node_timeout_ms: 5000\nsilence_timeout_ms: 20000\nlog: {level: warn}\n"
         )

@@ -71,6 +71,7 @@ impl Namespace {
     /// Starts a proxy that also listens on the host's end of the veth pair. Returns it and its port on that address.
     async fn proxy(&self, options: ProxyOptions) -> (Proxy, u16) {
         let address = format!("{}.1:", self.network);
+        let options = options.set("auth.allow_anonymous", true);
         let proxy = start(options.argument("--listen").argument(format!("{address}0"))).await;
         let line = proxy.wait_for_log(&address).await;
         let port = line.rsplit_once(&address).and_then(|(_, port)| port.trim().parse().ok());

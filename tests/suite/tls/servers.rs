@@ -13,7 +13,8 @@ async fn locks_and_data_reach_servers_that_require_mutual_tls() {
     let own = local(&authority, "proxy");
     let options = format!("ca_file={}&cert_file={}&key_file={}", authority.ca_file(), own.cert_file, own.key_file);
     let addresses = primaries.each_ref().map(|server| address(server, &options));
-    let proxy = start(patient(addresses).set("upstream", address(&upstream, &options))).await;
+    let proxy =
+        start(patient(addresses).set("upstream", address(&upstream, &options)).upstream_password(PASSWORD)).await;
 
     let (key, mut client) = (unique_key("tls"), proxy.connect().await);
     let lock = granted(&client.call(&["RLOCK", &key, LONGEST_TTL]).await);
@@ -26,6 +27,30 @@ async fn locks_and_data_reach_servers_that_require_mutual_tls() {
     for count in 1..=30 {
         assert_eq!(proxy.command(&["INCR", "clients"]).await, Value::Integer(count));
     }
+}
+
+#[tokio::test]
+async fn certificate_for_the_upstream_serves_no_anonymous_client() {
+    let authority = Authority::new();
+    let upstream = server(TlsPort::new(&authority, local(&authority, "server")).wants_certificate()).await;
+    assert_eq!(upstream.command(&["ACL", "SETUSER", "default", "nopass"]).await, Value::ok());
+    let own = local(&authority, "proxy");
+    let files = format!("ca_file={}&cert_file={}&key_file={}", authority.ca_file(), own.cert_file, own.key_file);
+    let options = patient::<&str>([]).set("upstream", format!("rediss://{}?{files}", upstream.tls_address()));
+
+    for (key, value) in [("auth.allow_anonymous", "true"), ("auth.password", "own")] {
+        let proxy = Proxy::start(PROXY, options.clone().set(key, value)).await;
+        let mut client = ByteClient::connect(proxy.address()).await;
+        if key == "auth.password" {
+            assert_eq!(client.call(&["AUTH", value]).await, Value::ok());
+        }
+        assert_eq!(client.call(&["SET", "data", "private"]).await, Value::ok());
+    }
+
+    let proxy = Proxy::start(PROXY, options.refuses_anonymous()).await;
+    proxy.wait_for_log("the upstream is reachable").await;
+    let reply = proxy.command(&["GET", "data"]).await;
+    assert!(reply.is_error_with("DENIED") && format!("{reply:?}").contains("auth.allow_anonymous"), "{reply:?}");
 }
 
 #[tokio::test]
@@ -46,7 +71,7 @@ async fn sentinel_and_its_primary_are_reached_over_tls() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("redlock.yaml");
     std::fs::write(&file, text).expect("the write succeeds");
-    let options = patient(shared(Kind::any(), 3).await.addresses());
+    let options = patient(shared(Kind::any(), 3).await.addresses()).upstream_password(PASSWORD);
     let proxy = start(options.argument("--config").argument(file.display().to_string())).await;
     let is_up = async || proxy.info("upstream").await.as_deref() == Some("up");
     eventually(is_up, "the upstream to be found").await;

@@ -43,6 +43,7 @@ pub struct ProxyOptions {
     environment: Vec<(String, String)>,
     password: Option<String>,
     await_ready: bool,
+    refuses_anonymous: bool,
     listens_as_configured: bool,
     activated_by: Option<Arc<TcpListener>>,
     history: Option<LoggedHolds>,
@@ -114,6 +115,13 @@ impl ProxyOptions {
     #[must_use]
     pub fn await_ready(mut self) -> Self {
         self.await_ready = true;
+        self
+    }
+
+    /// Makes startup accept any error as the proxy's response, because protected mode refuses the harness too.
+    #[must_use]
+    pub fn refuses_anonymous(mut self) -> Self {
+        self.refuses_anonymous = true;
         self
     }
 
@@ -377,7 +385,7 @@ async fn answers(port: u16, options: &ProxyOptions) -> bool {
     };
     match asked.await {
         // NOAUTH counts as a response: the harness does not have to know the upstream's password.
-        Ok(reply) if !reply.is_error() || reply.is_error_with("NOAUTH") => {}
+        Ok(reply) if !reply.is_error() || reply.is_error_with("NOAUTH") || options.refuses_anonymous => {}
         Ok(other) => panic!("the proxy answers INFO redlock with {other:?}"),
         Err(_) => return false,
     }

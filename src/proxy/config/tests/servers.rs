@@ -251,7 +251,9 @@ fn remote_listener_without_password_warns_once() {
     }
     let expected = ["--set listen: listen: other machines may connect, and there is no auth.password"];
     for open in ["0.0.0.0:1", "[::]:1", "10.0.0.1:1,10.0.0.2:1", "example.com:1", "127.0.0.1:1,0.0.0.0:2"] {
-        assert_eq!(listen(open).warnings(), expected, "{open}");
+        assert_eq!(listen(open).flag("auth.allow_anonymous", "true").warnings(), expected, "{open}");
+        let warnings = listen(open).warnings();
+        assert!(matches!(&warnings[..], [only] if only.contains("are refused")), "{open}: {warnings:?}");
         assert!(listen(open).flag("auth.password", "hidden").warnings().is_empty(), "{open}");
     }
 }

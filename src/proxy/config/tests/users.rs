@@ -66,8 +66,18 @@ fn check_shows_users_without_passwords_and_loads_again() {
 fn settings_that_bypass_users_get_a_warning() {
     let given = || users("- {name: a, password: x}");
     assert_eq!(given().flag("listen", "0.0.0.0:6379").flag("admin.listen", "9379").warnings(), [""; 0]);
-    for (key, value) in [("auth.password", "y"), ("admin.listen", "0.0.0.0:9379")] {
+    let given = || given().flag("admin.listen", "0.0.0.0:9379");
+    assert_eq!(given().warnings(), [""; 0]);
+    for (key, value) in [("auth.password", "y"), ("auth.allow_anonymous", "true")] {
         let warnings = given().flag(key, value).warnings();
         assert!(matches!(&warnings[..], [warning] if warning.contains(key)), "{warnings:?}");
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn only_an_equal_password_authenticates(password in "[abc]{1,5}", given in "[abc]{0,5}") {
+        let users = Users::new(&[], vec![Secret::new(password.clone())]);
+        proptest::prop_assert_eq!(users.authenticate(b"default", given.as_bytes()).is_some(), given == password);
     }
 }

@@ -123,7 +123,8 @@ impl Upstreams {
     }
 
     fn may_query_run_id(&self, login: &Login) -> bool {
-        !login.lacks_info.load(Relaxed) && !self.needs_password_for(&login.credentials)
+        let lacks_password = !self.secrets.has_password && self.needs_password_for(&login.credentials);
+        !login.lacks_info.load(Relaxed) && !lacks_password
     }
 
     /// Queries the server's run ID. Returns `None` if the server does not report one to this user.

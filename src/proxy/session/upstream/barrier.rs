@@ -76,8 +76,8 @@ pub(super) enum InternalRequest {
     /// The `EXEC` that runs a transaction's ordinary commands on the upstream. The transaction's commands on locks run
     /// afterwards, on the primaries.
     Exec,
-    /// The `AUTH` and `SELECT` that restore the configured credentials and database after a client's `RESET`. The
-    /// number is how many of their replies are outstanding.
+    /// The `AUTH` and `SELECT` that restore the configured credentials and database after a client's `RESET` or
+    /// `AUTH`. The number is how many of their replies are outstanding.
     Credentials(usize),
     /// A step towards running a request on pending keys behind a `WATCH` of their switch.
     SwitchWatch(Box<Exchange>),
@@ -140,6 +140,7 @@ pub(super) enum AuthState {
 
 /// The known authentication state of the upstream connection.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct UpstreamAuth {
     pub(super) state: AuthState,
     /// Whether the upstream has sent any reply on this connection.
@@ -149,6 +150,8 @@ pub(super) struct UpstreamAuth {
     pub(super) authenticated: bool,
     /// Whether the request being relayed is a `RESET`.
     pub(super) is_resetting: bool,
+    /// Whether the client has sent a password since the proxy last selected the configured database for it.
+    pub(super) may_have_left_database: bool,
 }
 
 impl UpstreamAuth {
@@ -242,7 +245,7 @@ impl UpstreamRelay {
     /// may be run or refused without that confirmation.
     pub(super) fn admit(&mut self, session: &SessionView<'_>, pending: Route) -> Option<RelayEvent> {
         let knows = self.upstream_auth.state == AuthState::Confirmed
-            || session.connection.is_authenticated_by_proxy()
+            || self.needs_no_confirmation(session.connection)
             || self.upstreams.accepts_unauthenticated();
         let is_merge = needs_merge(&pending);
         if !is_merge && !knows && !self.mode.needs_barrier() && self.is_barrier_futile() {
@@ -346,7 +349,7 @@ impl UpstreamRelay {
                 if is_nonce_echoed || answer.strip_prefix(b"-").is_some_and(implies_authenticated) =>
             {
                 self.upstream_auth.state = AuthState::Confirmed;
-                if !self.upstream_auth.authenticated {
+                if !self.upstream_auth.authenticated && !self.logs_in(session.connection) {
                     self.upstreams.set_auth_requirement(AuthRequirement::NoPassword);
                 }
                 Some(RelayEvent::Routed(pending))
@@ -365,10 +368,17 @@ impl UpstreamRelay {
                 let text = "EXECABORT Transaction discarded because of previous errors.";
                 Some(RelayEvent::Reply(Reply::Error(text.into())))
             }
+            // The database is selected again on the connection that the client's next `AUTH` opens.
+            InternalRequest::Credentials(_)
+                if answer.starts_with(b"-NOAUTH") && self.withholds_password(session.connection) =>
+            {
+                self.close_line();
+                None
+            }
             InternalRequest::Credentials(_) if answer.starts_with(b"-") => {
                 tracing::warn!(
                     answer = %answer.escape_ascii(),
-                    "the upstream refused the configured credentials after RESET"
+                    "the upstream refused the configured credentials or database after a client's RESET or AUTH"
                 );
                 Some(self.lose())
             }
@@ -511,6 +521,10 @@ impl UpstreamRelay {
     /// Handles a request for the upstream while no connection to it can be opened. The proxy answers setup commands
     /// such as `HELLO` itself. For other commands it replies with an error or closes the client's connection.
     pub(super) fn refuse_unavailable(&mut self, session: &SessionView<'_>, head: &Head) -> RelayStep {
+        if let Some(refusal) = self.take_password_refusal(session, head) {
+            self.gate = RequestGate::Skipping;
+            return RelayStep::Event(RelayEvent::Reply(refusal));
+        }
         let is_rejected = self.down.as_ref().is_some_and(OpenError::is_rejection);
         if !is_rejected && self.is_replayable_handshake(head) {
             self.gate = RequestGate::Reading(ReadFor::Handshake);
@@ -544,13 +558,24 @@ impl UpstreamRelay {
         RelayStep::Event(RelayEvent::Reply(self.unavailable_reply()))
     }
 
+    /// Returns the upstream's error, if no connection could be opened only because the client has sent no password, or
+    /// sends a wrong one with this request. The handshake needs the password if it selects the configured database.
+    fn take_password_refusal(&mut self, session: &SessionView<'_>, head: &Head) -> Option<Reply> {
+        if !self.withholds_password(session.connection) {
+            return None;
+        }
+        let offers_password = matches!(Relayed::of(head).topic, Topic::Auth | Topic::Hello);
+        let error = self.down.take_if(|it| it.requires_password() || (offers_password && it.refuses_password()))?;
+        Some(Reply::Error(error.rejection()?.to_owned().into()))
+    }
+
     /// Answers a handshake command, such as `HELLO` or `CLIENT SETNAME`, in the proxy. Replies `NOAUTH` instead, except
     /// to `QUIT`, if the upstream requires a password and the proxy has none of its own.
     pub(super) fn answer_handshake(&mut self, session: &SessionView<'_>, request: Request) -> RelayEvent {
         let is_quit = is_local(&request, LocalCommand::Quit);
         if self.upstreams.auth_requirement() == AuthRequirement::Password
             && !is_quit
-            && !session.connection.is_authenticated_by_proxy()
+            && !self.needs_no_confirmation(session.connection)
         {
             return RelayEvent::refuse(CommandError::NoAuthentication);
         }
@@ -568,7 +593,10 @@ impl UpstreamRelay {
     /// Runs or refuses `pending` when the upstream cannot confirm that the client is authenticated. A lock command runs
     /// only if the upstream is known to require no password, or the proxy checks passwords itself.
     pub(super) fn decide_unavailable(&self, session: &SessionView<'_>, pending: Route) -> RelayEvent {
-        let is_known = session.connection.is_authenticated_by_proxy();
+        if self.withholds_password(session.connection) && self.down.as_ref().is_some_and(OpenError::requires_password) {
+            return RelayEvent::refuse(CommandError::NoAuthentication);
+        }
+        let is_known = self.needs_no_confirmation(session.connection);
         let auth = if is_known { AuthRequirement::NoPassword } else { self.upstreams.auth_requirement() };
         if needs_merge(&pending) && self.upstreams.when_down() == UpstreamDown::Close {
             return RelayEvent::Close;
@@ -638,10 +666,7 @@ impl UpstreamRelay {
                 head.words == 2 && database_in(head.word(1)).is_some()
             }
             // `SELECT 0` is a no-op on a new connection, unless another database is configured.
-            Topic::Select => {
-                let selects = |words: &Vec<Vec<u8>>| words.first().is_some_and(|name| name == b"SELECT");
-                head.words == 2 && head.word(1) == b"0" && !self.upstreams.setup_commands().iter().any(selects)
-            }
+            Topic::Select => head.words == 2 && head.word(1) == b"0" && self.upstreams.default_database() == 0,
             _ if head.word(0) == b"ping" => self.upstreams.when_down() == UpstreamDown::Ping,
             _ => command.effect == Effect::Quit,
         }

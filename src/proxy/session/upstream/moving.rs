@@ -82,6 +82,7 @@ impl UpstreamRelay {
                 bytes: client.input.get(self.send_len..).unwrap_or_default(),
                 max_bulk_bytes: limits.relayed_bulk_bytes,
                 credentials: &self.client_state.identity().credentials,
+                is_logged_in: self.logs_in(session.connection),
                 is_pinned: self.client_state.is_pinned(),
                 backlog: self.backlog(limits.buffer_bytes),
             });
@@ -103,8 +104,8 @@ impl UpstreamRelay {
     }
 
     /// Reopens the upstream connection with the credentials in the client's next request (`AUTH` or `HELLO`), if the
-    /// last attempt failed with `NOAUTH`. This happens when the upstream has started to require a password. Returns
-    /// whether a new attempt was started.
+    /// last attempt failed with `NOAUTH`. This happens when the handshake selects a database, or the upstream has started
+    /// to require a password. Returns whether a new attempt was started.
     pub(super) fn open_with_password(
         &mut self,
         client: &ClientStream,

@@ -9,10 +9,14 @@ use super::{
     UpstreamRelay,
 };
 use crate::command::{Effect, LeftState, Relayed, Topic};
-use crate::protocol::{Advance, Head, Peeked, ProtocolError, Request, RequestDecoder, RequestDelimiter};
+use crate::protocol::{Advance, Head, Peeked, ProtocolError, Reply, Request, RequestDecoder, RequestDelimiter};
+use crate::relay::AuthRequirement;
 use crate::router::{self, Destination, LocalRequest, Route, SessionMode};
 use crate::session::client::ClientStream;
 use crate::session::mode::{ConnectionState, Needs};
+
+const PASSWORD_WITHHELD: &str = "NOAUTH Authentication required. Send the upstream's password: the proxy uses the one in \
+    `upstream` for anonymous clients only with auth.allow_anonymous";
 
 /// The result of processing the next unexamined request in the client's input.
 pub(in crate::session) enum RelayStep {
@@ -82,6 +86,11 @@ impl UpstreamRelay {
         if session.connection.mode() == SessionMode::Unauthenticated {
             return self.read_when_settled(session, ReadFor::Authentication);
         }
+        if self.upstream_auth.may_have_left_database
+            && let Some(step) = self.restore_database(session)
+        {
+            return step;
+        }
         match RequestDelimiter::peek(unseen, router::needs_another_word) {
             Peeked::Incomplete => RelayStep::ReadMore,
             // Only the server can say whether this is a request: not all servers skip the blank input that Redis skips.
@@ -116,12 +125,34 @@ impl UpstreamRelay {
         }
     }
 
+    /// Selects the configured database again after the client's own `AUTH`, with which Dragonfly returns to database 0.
+    /// Returns `None` if the next request need not wait for that.
+    #[cold]
+    fn restore_database(&mut self, session: &SessionView<'_>) -> Option<RelayStep> {
+        let uses_configured = self.selected.is_none() && self.upstreams.default_database() != 0;
+        if !uses_configured || !self.withholds_password(session.connection) || !self.has_dedicated_line() {
+            self.upstream_auth.may_have_left_database = false;
+            return None;
+        }
+        // A request of the proxy's would be queued, refused or left unanswered.
+        if self.mode.state() != ConnectionState::Normal || !self.mode.is_synchronized() {
+            return None;
+        }
+        if !self.is_settled() {
+            self.arm_reply_deadline();
+            return Some(RelayStep::Wait);
+        }
+
+        self.upstream_auth.may_have_left_database = false;
+        self.resend_credentials(session);
+        Some(RelayStep::Continue)
+    }
+
     /// Whether the proxy must see every request: one could change the upstream's user, or bypass an adopted lock.
     fn is_guarded(&self, session: &SessionView<'_>) -> bool {
-        let logs_in = |words: &Vec<Vec<u8>>| words.first().is_some_and(|name| name == b"AUTH");
         session.connection.is_authenticated_by_proxy()
             || (session.service.adopt.is_some() && self.mode.may_be_raw_in_vain())
-            || self.upstreams.setup_commands().iter().any(logs_in)
+            || self.logs_in(session.connection)
     }
 
     /// Handles input once replies are no longer parsed. A guarded connection may send only what replicas and monitors need.
@@ -153,6 +184,9 @@ impl UpstreamRelay {
     /// Routes the request that starts with `head`, of which enough has arrived to decide whether the proxy or the
     /// upstream handles it.
     fn direct(&mut self, client: &mut ClientStream, session: &SessionView<'_>, head: &Head) -> RelayStep {
+        if self.lacks_withheld_password(session, head) {
+            return self.refuse_anonymous(session);
+        }
         if let Some(step) = self.take_transactional(session, head) {
             return step;
         }
@@ -184,6 +218,26 @@ impl UpstreamRelay {
                 }
             }
         }
+    }
+
+    /// Whether the upstream would answer the request with `NOAUTH`, because the proxy withholds its own password.
+    fn lacks_withheld_password(&self, session: &SessionView<'_>, head: &Head) -> bool {
+        self.withholds_password(session.connection)
+            && !self.upstream_auth.authenticated
+            && self.upstreams.auth_requirement() == AuthRequirement::Password
+            && !matches!(head.word(0), b"auth" | b"hello" | b"quit" | b"reset")
+    }
+
+    /// Answers `NOAUTH` in place of the upstream, whose error would not name the remedy.
+    #[cold]
+    fn refuse_anonymous(&mut self, session: &SessionView<'_>) -> RelayStep {
+        if !self.can_accept_local(session) {
+            self.arm_reply_deadline();
+            return RelayStep::Wait;
+        }
+        session.service.counters.errors_auth.increment();
+        self.gate = RequestGate::Skipping;
+        RelayStep::Event(RelayEvent::Reply(Reply::Error(PASSWORD_WITHHELD.into())))
     }
 
     /// Whether a local command may be read now: all earlier requests to the upstream have been answered, and there is
@@ -307,6 +361,7 @@ impl UpstreamRelay {
                 // right.
                 let decides = has_password && is_alone && self.mode.is_synchronized();
                 self.upstream_auth.state = if decides { AuthState::NextReply } else { AuthState::Unknown };
+                self.upstream_auth.may_have_left_database |= has_password;
                 self.allow_client_id_retry();
                 self.upstream_auth.authenticated |= effect == Effect::Authenticate || head.words > 2;
             }
@@ -358,7 +413,7 @@ impl UpstreamRelay {
                 // Wait for the reply to RESET only if the proxy must then require its password or repeat its setup
                 // commands.
                 if is_resetting
-                    && (session.connection.is_authenticated_by_proxy() || !self.upstreams.setup_commands().is_empty())
+                    && (session.connection.is_authenticated_by_proxy() || !self.setup_commands(session).is_empty())
                 {
                     self.gate = RequestGate::Resetting;
                 }
@@ -415,13 +470,13 @@ impl UpstreamRelay {
             return if self.is_guarded(session) { RelayStep::Event(RelayEvent::Close) } else { RelayStep::Continue };
         }
         self.client_state.reset();
-        self.resend_credentials();
+        self.resend_credentials(session);
         RelayStep::Event(RelayEvent::Reset)
     }
 
-    /// Sends the configured `AUTH` and `SELECT` to the upstream again, after a client's `RESET` has undone them.
-    fn resend_credentials(&mut self) {
-        let script = self.upstreams.setup_commands();
+    /// Sends the configured `AUTH` and `SELECT` to the upstream again, after a client's request has undone them.
+    fn resend_credentials(&mut self, session: &SessionView<'_>) {
+        let script = self.setup_commands(session);
         if script.is_empty() {
             return;
         }
@@ -431,6 +486,10 @@ impl UpstreamRelay {
             self.send_internal(&words);
             self.mode.sent_internal();
         }
+    }
+
+    fn setup_commands(&self, session: &SessionView<'_>) -> Vec<Vec<Vec<u8>>> {
+        self.upstreams.setup_commands(self.configured_password(session.connection))
     }
 
     pub(super) fn read_when_settled(&mut self, session: &SessionView<'_>, purpose: ReadFor) -> RelayStep {

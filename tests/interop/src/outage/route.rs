@@ -41,7 +41,7 @@ impl Route {
             ProxyOptions::new(primaries.addresses()).set("upstream", upstream.join(",")).set("reuse_port", true);
         // Long timeouts, so that a busy machine does not affect the results.
         let options = options.set("node_timeout_ms", 3_000).set("silence_timeout_ms", 10_000).await_ready();
-        let options = options.set("shutdown_grace_ms", GRACE_MS);
+        let options = options.set("shutdown_grace_ms", GRACE_MS).upstream_password(PASSWORD);
         let sharing = std::env::var_os("REDLOCK_SHARING").is_some_and(|sharing| sharing == "1");
         let options = options.set("upstream_sharing", sharing);
         let proxy = Proxy::start(crate::binary(), options.clone()).await;

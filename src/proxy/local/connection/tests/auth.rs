@@ -1,5 +1,3 @@
-use proptest::prelude::*;
-
 use super::*;
 use crate::local::tests_support::{Fixture, error};
 
@@ -38,11 +36,4 @@ fn auth_reports_that_no_password_is_configured() {
     assert_eq!(fixture.reply("AUTH x"), error(unset));
     assert_eq!(fixture.reply("AUTH default x"), Reply::OK);
     assert_eq!(fixture.reply("AUTH root x"), error(WRONG));
-}
-
-proptest! {
-    #[test]
-    fn constant_time_comparison_matches_equality(a in prop::collection::vec(0_u8..3, 0..6), b in prop::collection::vec(0_u8..3, 0..6)) {
-        prop_assert_eq!(constant_time_eq(&a, &b), a == b);
-    }
 }
