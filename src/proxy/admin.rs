@@ -4,8 +4,11 @@
 //! command instead. Requests are parsed by `hyper`. The number and lifetime of connections are limited, because they
 //! share the process's file descriptors with clients.
 //!
+//! Metrics and health checks are open to all. The status page names locks and clients, so `access` restricts it.
+//!
 //! The server runs until shutdown is complete. `/ready` fails from the moment the drain begins.
 
+mod access;
 mod history;
 mod metrics;
 mod state;
@@ -17,7 +20,8 @@ use futures_util::FutureExt;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
-    ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, REFERRER_POLICY,
+    ACCEPT, ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, REFERRER_POLICY,
+    WWW_AUTHENTICATE,
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -27,13 +31,14 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::access::Refusal;
 use self::history::{History, Observation};
 use self::metrics::Metrics;
 use crate::limits::{
     ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL, SHOWN_QUEUES,
 };
 use crate::lock::Moment;
-use crate::net::{Listener, Socket};
+use crate::net::{Listener, Peer, Socket};
 use crate::primary::PrimaryState;
 use crate::session::Service;
 
@@ -73,10 +78,10 @@ pub async fn serve(service: Arc<Service>, listener: Listener) {
         // At the limit, further connections wait in the kernel's accept queue.
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         match listener.accept().await {
-            Ok((socket, _)) => {
+            Ok((socket, peer)) => {
                 let admin = Arc::clone(&admin);
                 connections.spawn(async move {
-                    timeout(ADMIN_CONNECTION_TIME, admin.serve_connection(socket)).await.ok();
+                    timeout(ADMIN_CONNECTION_TIME, admin.serve_connection(socket, peer)).await.ok();
                     drop(permit);
                 });
             }
@@ -104,8 +109,8 @@ impl Admin {
     }
 
     /// Serves one request. With keep-alive, open status pages would occupy all slots, and health checks would fail.
-    async fn serve_connection(self: Arc<Self>, socket: Socket) {
-        let answer = service_fn(|request| self.answer(request).map(Ok::<_, Infallible>));
+    async fn serve_connection(self: Arc<Self>, socket: Socket, peer: Peer) {
+        let answer = service_fn(|request| self.answer(request, &peer).map(Ok::<_, Infallible>));
         let mut http = http1::Builder::new();
         http.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(ADMIN_HEADER_TIME);
         if let Err(error) = http.serve_connection(TokioIo::new(socket), answer).await {
@@ -117,7 +122,7 @@ impl Admin {
 type HttpResponse = Response<Full<Bytes>>;
 
 impl Admin {
-    async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
+    async fn answer(&self, request: Request<Incoming>, peer: &Peer) -> HttpResponse {
         if request.method() != Method::GET && request.method() != Method::HEAD {
             let mut answer = answer(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -143,17 +148,48 @@ impl Admin {
                     answer(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{reason}\n{}", self.non_members(now)))
                 }
             },
-            "/state" => {
-                self.service.coordinator.find_holders(SHOWN_QUEUES).await;
-                let reason = self.why_not_ready(now);
-                let state = state::state(&self.service, &self.history(), reason.as_deref());
-                answer(StatusCode::OK, "application/json", state.to_string())
-            }
-            path => match PAGE.iter().find(|(name, ..)| *name == path) {
-                Some((_, content_type, text)) => page(content_type, text),
-                None => answer(StatusCode::NOT_FOUND, TEXT, "not found; the paths are /, /metrics, /live and /ready\n"),
-            },
+            _ => self.answer_page(&request, peer, now).await,
         }
+    }
+
+    /// Serves the status page's assets and its data.
+    async fn answer_page(&self, request: &Request<Incoming>, peer: &Peer, now: Moment) -> HttpResponse {
+        let path = request.uri().path();
+        let asset = PAGE.iter().find(|(name, ..)| *name == path);
+        if asset.is_none() && path != "/state" {
+            return answer(StatusCode::NOT_FOUND, TEXT, "not found; the paths are /, /metrics, /live and /ready\n");
+        }
+
+        let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
+        let visible = match access::visible_locks(&self.service.current_users(), peer, authorization) {
+            Ok(visible) => visible,
+            Err(refusal) => return self.refuse(refusal),
+        };
+        if let Some((_, content_type, text)) = asset {
+            return page(content_type, text);
+        }
+
+        self.service.coordinator.find_holders(SHOWN_QUEUES).await;
+        let reason = self.why_not_ready(now);
+        let state = state::state(&self.service, &self.history(), reason.as_deref(), &visible);
+        answer(StatusCode::OK, "application/json", state.to_string())
+    }
+
+    fn refuse(&self, refusal: Refusal) -> HttpResponse {
+        // A browser sends its first request without a password.
+        if refusal != Refusal::NoCredentials {
+            self.service.counters.errors_auth.increment();
+        }
+        let text = format!("{refusal}\n");
+        if refusal == Refusal::NoPasswords {
+            return answer(StatusCode::FORBIDDEN, TEXT, text);
+        }
+
+        // The challenge makes a browser ask for another user and password.
+        let mut answer = answer(StatusCode::UNAUTHORIZED, TEXT, text);
+        let challenge = HeaderValue::from_static("Basic realm=\"redlock-proxy\", charset=\"UTF-8\"");
+        answer.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+        answer
     }
 
     /// Returns one line, with the address and the last error, for each configured primary that is not a member. Locking

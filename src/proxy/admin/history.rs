@@ -1,8 +1,8 @@
 //! The last minutes as the status page shows them: samples for its graphs, and a list of events.
 //!
 //! Both are derived by comparing snapshots of the proxy that are taken at a fixed interval, so the lock commands pay
-//! nothing for them. The events do not come from the log, which depends on `log.level` and may name keys that must not
-//! appear on a page without a password.
+//! nothing for them. The events do not come from the log, which depends on `log.level` and may name keys that the page's
+//! viewer has no right to inspect.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -17,11 +17,13 @@ use crate::local::figures::upstream_state;
 use crate::lock::{Moment, Token};
 use crate::primary::refill::RefillStatus;
 use crate::primary::{DiskTrust, LastError, PrimarySnapshot, PrimaryState};
+use crate::router::Patterns;
 use crate::session::Service;
 use crate::telemetry::text;
 
-/// Builds the JSON for `/state`. `why_not_ready` is the reason that `/ready` gives, if it fails.
-pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<&str>) -> Value {
+/// Builds the JSON for `/state`. `why_not_ready` is the reason that `/ready` gives, if it fails. Only locks whose names
+/// are `visible` are listed.
+pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<&str>, visible: &Patterns) -> Value {
     let view = service.server_view(service.clock.now());
     let snapshot = (view.primaries)();
     let obstacles: Value =
@@ -52,8 +54,8 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
         "counters": counters,
         "samples": history.samples(),
         "events": history.events(view.now),
-        "queues": queues(&view, &service.coordinator),
-        "sessions": sessions(&view, &service.coordinator),
+        "queues": queues(&view, &service.coordinator, visible),
+        "sessions": sessions(&view, &service.coordinator, visible),
     })
 }
 
@@ -99,7 +101,7 @@ fn primary(primary: &PrimarySnapshot, history: &History, now: Moment) -> Value {
 }
 
 /// Returns a JSON array of the locks with the most waiting clients, each with its holder if that is known.
-fn queues(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
+fn queues(view: &ServerView<'_>, coordinator: &Coordinator, visible: &Patterns) -> Value {
     let queue = |QueueSummary { resource, waiters, holder, client }: QueueSummary| {
         let holder = holder.map(|holder| {
             let (mode, record) = match &holder.by {
@@ -118,11 +120,12 @@ fn queues(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
         });
         json!({ "key": text(resource.as_bytes()), "waiters": waiters, "holder": holder })
     };
-    coordinator.longest_queues(SHOWN_QUEUES).into_iter().map(queue).collect()
+    let queues = coordinator.longest_queues(SHOWN_QUEUES).into_iter();
+    queues.filter(|it| visible.matches(it.resource.as_bytes())).map(queue).collect()
 }
 
 /// Returns a JSON array of up to `SHOWN_LOCKS` session locks.
-fn sessions(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
+fn sessions(view: &ServerView<'_>, coordinator: &Coordinator, visible: &Patterns) -> Value {
     let session = |lock: BoundLockView| {
         json!({
             "key": text(lock.resource.as_bytes()),
@@ -131,7 +134,8 @@ fn sessions(view: &ServerView<'_>, coordinator: &Coordinator) -> Value {
             "valid_ms": millis(lock.until.since(view.now)),
         })
     };
-    coordinator.bound_locks(SHOWN_LOCKS).into_iter().map(session).collect()
+    let locks = coordinator.bound_locks(SHOWN_LOCKS).into_iter();
+    locks.filter(|it| visible.matches(it.resource.as_bytes())).map(session).collect()
 }
 
 /// Returns the address and name of the client with this ID, or null if it has disconnected.
