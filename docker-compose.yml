@@ -57,7 +57,7 @@ services:
     # bypasses the host's firewall.
     ports:
       - "127.0.0.1:6379:6379"
-    # The password for AUTH: `REDLOCK_PASSWORD=secret docker compose up`.
+    # The password for AUTH. Export the variable, or set it in the file `.env` next to this one.
     environment:
       REDLOCK_PASSWORD: ${REDLOCK_PASSWORD:-}
     volumes:

@@ -95,7 +95,7 @@ async fn create_documented_user(server: &Server, name: &str, more: &[&str]) -> S
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operations.md")).expect("it exists");
     let page = page.replace("\\\n>", "");
     let rules = page.lines().find_map(|line| line.split_once(&format!("ACL SETUSER {name} "))).expect("the command").1;
-    let rules = rules.split_whitespace().map(|rule| rule.trim_matches('\''));
+    let rules = rules.split_whitespace().map(|rule| rule.trim_matches('\'')).chain([">secret"]);
     // The manual's notes for Dragonfly.
     let is_dragonfly = server.kind() == Kind::Dragonfly;
     let rules = rules.filter(|rule| !(is_dragonfly && rule.contains('|'))).chain(is_dragonfly.then_some("+delex"));
@@ -131,7 +131,8 @@ async fn with_the_documented_acl_no_server_refuses_anything() {
             primaries.push(create_documented_user(&fleet[index], "redlock", &[]).await);
         }
         let options = patient(primaries).set("probe_interval_ms", 100).set("max_ttl_ms", 86_400_000);
-        let proxy = start(options.set("upstream", create_documented_user(&upstream, "app", &[]).await)).await;
+        let options = options.set("upstream", create_documented_user(&upstream, "app", &[]).await);
+        let proxy = start(options.password("own")).await;
         exercise(&proxy, &fleet[0]).await;
         granted(&proxy.command(&["RLOCK", "job", LONGEST_TTL]).await);
         eventually(async || fleet.holding("job").await == 3, "every primary to hold the lock").await;

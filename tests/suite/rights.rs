@@ -45,7 +45,9 @@ fn documented_between(start: &str, end: &str) -> Vec<String> {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operations.md")).expect("it exists");
     let (_, line) = page.split_once(start).expect("the command");
     let (line, _) = line.split_once(end).expect("the end delimiter is present");
-    line.replace("\\\n>", "").split_whitespace().map(|word| word.trim_matches('\'').to_owned()).collect()
+    // The manual passes the password on standard input.
+    let line = line.replace("\\\n>", "") + " >secret";
+    line.split_whitespace().map(|word| word.trim_matches('\'').to_owned()).collect()
 }
 
 async fn allow(server: &Server, user: &str, rights: &[String]) -> String {
@@ -170,7 +172,7 @@ async fn an_upstream_user_without_echo_can_lock() {
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let rights = ["on", ">secret", "~*", "-@all", "+get", "+set"].map(str::to_owned);
     let address = allow(&upstream, "few", &rights).await;
-    let proxy = start(patient(primaries.addresses()).set("upstream", address)).await;
+    let proxy = start(patient(primaries.addresses()).set("upstream", address).set("auth.allow_anonymous", true)).await;
     let (key, mut client) = (unique_key("few"), proxy.connect().await);
     let lock = granted(&client.call(&["RLOCK", &key, LONGEST_TTL]).await);
     assert_eq!(client.call(&["SET", "data", "1"]).await, Value::ok());
@@ -185,7 +187,8 @@ async fn an_upstream_user_without_echo_can_lock() {
 async fn proxy_of_upstream(upstream: &Server, rights: &[String]) -> Proxy {
     let primaries = support::shared(upstream.kind(), 3).await;
     let servers = format!("{},redis://app:secret@127.0.0.1:1", allow(upstream, "app", rights).await);
-    Proxy::start(PROXY, patient(primaries.addresses()).set("upstream", servers).set("upstream_down", "error")).await
+    let options = patient(primaries.addresses()).password("own").set("upstream", servers);
+    Proxy::start(PROXY, options.set("upstream_down", "error")).await
 }
 
 /// Returns the ACL rules `rights` without the rule `word`, which must occur exactly once.
@@ -240,6 +243,8 @@ async fn the_documented_user_outlives_a_restart() {
     let script: Vec<_> = block.lines().filter_map(|line| line.strip_prefix("$ ").or(line.strip_prefix("> "))).collect();
     let script =
         script.join("\n").replace("10.0.0.1 10.0.0.2 10.0.0.3", &server.port().to_string()).replace(" -h ", " -p ");
+    fs::write(folder.path().join("redlock.password"), "secret\n").expect("it is ours");
+    let script = format!("cd '{}'\n{script}", folder.path().display());
     assert!(support::run_program("bash", &["-ec", &script], &[]).await.status.success());
     server.restart().await;
     assert_eq!(server.command(&["AUTH", "redlock", "secret"]).await, Value::ok());
