@@ -1,5 +1,8 @@
 //! Authentication of clients to the proxy, and of the proxy to its primaries.
 
+mod anonymous;
+mod remote;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
