@@ -34,8 +34,9 @@ STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=3s --start-period=5s --retries=3 \
     CMD ["/usr/local/bin/redlock-proxy", "ping", "127.0.0.1:6379"]
 
-# Mount the configuration there, or replace the arguments:
-#   docker run redlock-proxy --listen 0.0.0.0:6379 --primary a:6379 --primary b:6379 --primary c:6379
+# Mount the configuration there, or replace the arguments. Clients outside the container need a password:
+#   docker run --env REDLOCK_PROXY_AUTH__PASSWORD redlock-proxy \
+#     --listen 0.0.0.0:6379 --primary a:6379 --primary b:6379 --primary c:6379
 ENTRYPOINT ["/usr/local/bin/redlock-proxy"]
 CMD ["--config", "/etc/redlock-proxy.yaml"]
 
@@ -48,6 +49,8 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends valkey-server \
     && rm -rf /var/lib/apt/lists/*
 USER 65532:65532
+# Tests connect from outside the container, which protected mode would refuse. A variable outlasts other arguments.
+ENV REDLOCK_PROXY_AUTH__ALLOW_ANONYMOUS=true
 # A CI service waits for the first check that passes.
 HEALTHCHECK --interval=1s --timeout=3s --start-period=30s --retries=3 \
     CMD ["/usr/local/bin/redlock-proxy", "ping", "127.0.0.1:6379"]

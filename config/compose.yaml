@@ -20,3 +20,5 @@ upstream: upstream:6379
 auth:
   # The password for AUTH. If it is empty, authentication is disabled and the proxy logs a warning.
   password: ${REDLOCK_PASSWORD:-}
+  # The host's clients arrive from Docker's bridge, which protected mode would refuse. A password still applies.
+  allow_anonymous: true

@@ -175,12 +175,13 @@ class Pod:
         """Runs a command in the container, as `kubectl exec` does."""
         return subprocess.run(self.within(command), input=input, capture_output=True, text=True, timeout=TIMEOUT_S)
 
-    def get(self, path, port):
+    def get(self, path, port, headers=None):
         """Returns the body of a successful HTTP response from the container's port with this name, or else None."""
         (number,) = [each["containerPort"] for each in self.container["ports"] if each["name"] == port]
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        request = urllib.request.Request(f"http://{self.address}:{number}{path}", headers=headers or {})
         try:
-            with direct.open(f"http://{self.address}:{number}{path}", timeout=TIMEOUT_S) as response:
+            with direct.open(request, timeout=TIMEOUT_S) as response:
                 return response.read().decode()
         except OSError:
             return None

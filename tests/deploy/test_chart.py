@@ -178,6 +178,16 @@ class Chart(unittest.TestCase):
             tags = re.findall(r'(?:redlock-proxy:|image\.version=")(\d+\.\d+\.\d+)', file.read_text())
             self.assertEqual(set(tags), {version}, file)
 
+    def test_other_ways_to_admit_clients_need_no_secret(self):
+        for values in [
+            {"config": {"auth": {"allow_anonymous": True}}},
+            {"config": {"auth": {"password": "${PASSWORD}"}}},
+            {"config": {"upstream": "cache:6379"}},
+            {"env": [{"name": "REDLOCK_PROXY_AUTH__PASSWORD_FILE", "value": "/vault/password"}]},
+        ]:
+            with self.subTest(values):
+                Release({**DRAGONFLY, "auth": {"secretName": ""}, **values})
+
     def test_invalid_values_are_explained(self):
         for values, message in [
             ({}, "set dragonfly.enabled=true"),
@@ -185,6 +195,7 @@ class Chart(unittest.TestCase):
             ({**DRAGONFLY, "config": {"listen": ["0.0.0.0:7000"]}}, "remove config.listen"),
             ({**DRAGONFLY, "config": {"admin": {"listen": 7000}}}, "config.admin.listen"),
             ({**DRAGONFLY, "config": {"auth": {"password": "secret"}}}, "auth.secretName"),
+            ({**DRAGONFLY, "auth": {"secretName": ""}}, "config.auth.allow_anonymous"),
             ({**DRAGONFLY, "replicaCount": 3}, "replicaCount"),
             ({"dragonfly": {"enabled": True, "antiAffinity": "hard"}}, "required.*preferred"),
         ]:

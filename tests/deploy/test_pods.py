@@ -1,5 +1,6 @@
 """The pods of the chart and the sidecar run as their manifests describe them, and their probes tell the truth."""
 
+import base64
 import re
 import signal
 import subprocess
@@ -166,6 +167,13 @@ class Pods(unittest.TestCase):
         later.wait_for("readinessProbe")
         self.assertEqual(ask(later, "RUNLOCK", "job", token), ["1"])
 
+    def test_other_pods_need_the_password_for_the_status_page(self):
+        _, _, [proxy], _ = self.install({"config": {"new_set": "at_once", **PATIENT}})
+        self.assertTrue(proxy.get("/metrics", "admin"))
+        self.assertIsNone(proxy.get("/state", "admin"))
+        authorization = "Basic " + base64.b64encode(f"default:{PASSWORD}".encode()).decode()
+        self.assertIn('"sessions"', proxy.get("/state", "admin", headers={"Authorization": authorization}))
+
     def test_cli_connects_as_an_admin_user(self):
         file = "/run/secrets/redlock-proxy/password"
         for password in [{"password_file": file}, {"password": "${SECRET}"}, {"password": "it's `id`"}]:
@@ -182,7 +190,8 @@ class Pods(unittest.TestCase):
         subprocess.run(["openssl", *request.split()], cwd=folder, check=True, capture_output=True)
         secrets = {**SECRETS, "certificate": {file.name: file.read_text() for file in folder.iterdir()}}
         values = {"tls": {"secretName": "certificate"}, "auth": {"secretName": ""}}
-        release, _, [proxy], _ = self.install({**values, "config": {"new_set": "at_once", **PATIENT}}, secrets=secrets)
+        config = {"new_set": "at_once", "auth": {"allow_anonymous": True}, **PATIENT}
+        release, _, [proxy], _ = self.install({**values, "config": config}, secrets=secrets)
         eventually(lambda: proxy.exec(*noted(release, "primaries")).returncode == 0, "the primaries to vote")
         self.assertEqual(len(ask(proxy, "RLOCK", "job", "60000", options=["--tls", "--cacert", folder / "tls.crt"])), 2)
         self.assertNotIn("PONG", ask(proxy, "PING", options=()))

@@ -95,9 +95,23 @@ fn compose_file_takes_password_from_environment() {
     let with = run(&["check", "--config", &file], &[("REDLOCK_PASSWORD", "hidden")]);
     assert_eq!((with.status.code(), text(&with.stderr)), (Some(0), ""));
     assert!(text(&with.stdout).contains("  password: \"<redacted>\" # "));
+    // A published port's clients come from the bridge's address, not from loopback.
+    assert!(text(&without.stdout).contains("  allow_anonymous: true # "), "{}", text(&without.stdout));
     for address in ["0.0.0.0:6379", "primary-1:6379", "primary-2:6379", "primary-3:6379"] {
         assert!(text(&with.stdout).contains(&format!("  - \"{address}\"\n")), "{address}");
     }
+}
+
+#[test]
+fn only_the_dev_image_allows_anonymous_clients() {
+    let file = fs::read_to_string(repository("Dockerfile")).expect("it exists");
+    for stage in file.split("\nFROM ") {
+        let variables: Vec<_> = stage.lines().filter_map(|line| line.strip_prefix("ENV ")?.split_once('=')).collect();
+        let shown = run(&["check", "--primary", "a:1"], &variables);
+        let is_dev = stage.starts_with("runtime AS dev");
+        assert!(text(&shown.stdout).contains(&format!("  allow_anonymous: {is_dev} # ")), "{stage}");
+    }
+    assert!(file.contains("\nFROM runtime AS dev"));
 }
 
 #[test]

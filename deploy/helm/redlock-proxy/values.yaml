@@ -28,7 +28,8 @@ config:
   log:
     format: json
 
-# The existing Secret with the password that clients send. With an empty name, the chart sets no password.
+# The existing Secret with the password that clients send. With an empty name, the chart sets no password, and `config`
+# needs `users`, an upstream that requires a password, or `auth.allow_anonymous`.
 auth:
   secretName: redlock-proxy
   secretKey: password

@@ -68,6 +68,13 @@
 {{- else if not (or $config.primaries $config.cluster $config.upstream) -}}
   {{- fail "the proxy needs primaries: set dragonfly.enabled=true, or name your servers in config.primaries or config.cluster" -}}
 {{- end -}}
+
+{{- /* Such proxies would pass their probes, so a rolling update would go on until no client is served. */ -}}
+{{- $auth := $config.auth | default dict -}}
+{{- $hasVariable := regexMatch "\"REDLOCK_PROXY_(AUTH__|USERS|UPSTREAM\")" (toJson .Values.env) -}}
+{{- if not (or $auth.password $auth.password_file $auth.allow_anonymous $config.users $config.upstream $hasVariable) -}}
+  {{- fail "without a password, the proxy refuses other pods: set auth.secretName, config.users or config.auth.allow_anonymous" -}}
+{{- end -}}
 {{- toYaml $config -}}
 {{- end }}
 

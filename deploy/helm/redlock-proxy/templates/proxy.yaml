@@ -113,7 +113,7 @@ spec:
   ports:
     - {name: redis, port: 6379, targetPort: redis}
 ---
-# The admin port has no password, so it is not part of the Service that may be a load balancer.
+# The metrics have no password, so the admin port is not part of the Service that may be a load balancer.
 apiVersion: v1
 kind: Service
 metadata:
