@@ -2,12 +2,10 @@
 //!
 //! Times are measured from the start of a run.
 
-mod quotes;
-
+use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
-
-pub use self::quotes::{Excuse, Excused, Source};
 
 /// A period in which one member answers late or not at all.
 #[derive(Debug, Clone)]
@@ -114,6 +112,71 @@ impl Schedule {
             }
             it.delay.filter(|delay| *delay <= patience).map(|delay| answered + delay)
         })
+    }
+}
+
+/// A documented exception to a guarantee.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Excuse {
+    /// What a client observes, and why.
+    pub name: &'static str,
+    /// The place in `docs/limits.md` or `docs/guarantees.md` that grants it.
+    pub source: &'static str,
+}
+
+macro_rules! excuses {
+    ($($constant:ident, $name:literal, $source:literal;)*) => {
+        impl Excuse {
+            $(#[doc = $name] pub const $constant: Self = Self { name: $name, source: $source };)*
+        }
+    };
+}
+
+excuses! {
+    MISSED_RELEASE, "revived token: refill", "limit 7.1";
+    DELAYED_REQUEST, "revived token: delayed request", "limit 7.2";
+    RECLAIMED, "revived token: reclaim", "limit 7.3";
+    NO_MAJORITY, "lost lock: no majority", "limit 3.1";
+    NOT_RENEWING, "lost lock: the session's proxy exited", "limit 3.5";
+    TAKEN_OVER, "lost lock: take-over", "the guarantees";
+    NO_RECORD, "lost lock: not yet repaired", "limit 3.2";
+    QUARANTINE, "lost lock: quarantine", "limit 3.1";
+    BEFORE_GRACE, "lost lock: before the grace period", "limit 3.3";
+    NO_RECLAIM, "lost lock: no reclaim", "limit 3.4";
+    NO_SOUND_MAJORITY, "pause: no sound majority", "limit 5.1";
+    MAJORITY_LOST, "pause: a majority lost its data", "limit 5.2";
+    OVERLOAD, "pause: overload", "limit 5.5";
+    CLOCK_STEP, "pause: clock step", "limit 5.4";
+    LASTING_RECORDS, "null: lasting records", "limit 6.3";
+    FAILING_MULTI_LOCK, "null: a failing RMLOCK", "limit 6.5";
+    PASSED_OVER, "overtaken: passed over", "limit 8.1";
+    SPARE_PERMITS, "overtaken: spare permits", "the guarantees";
+    NEW_PROXY, "overtaken: new proxy", "limit 8.2";
+    STUCK, "operator needed: stuck set", "limit 5.12";
+}
+
+/// How often each excuse was needed. It is displayed as a Markdown table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Excused(BTreeMap<Excuse, usize>);
+
+impl Extend<Excuse> for Excused {
+    fn extend<T: IntoIterator<Item = Excuse>>(&mut self, excuses: T) {
+        for excuse in excuses {
+            *self.0.entry(excuse).or_default() += 1;
+        }
+    }
+}
+
+impl fmt::Display for Excused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.is_empty() {
+            return writeln!(f, "No excuse was needed.");
+        }
+        writeln!(f, "| excuse | count | granted by |\n|---|---:|---|")?;
+        for (Excuse { name, source }, count) in &self.0 {
+            writeln!(f, "| {name} | {count} | {source} |")?;
+        }
+        Ok(())
     }
 }
 

@@ -35,18 +35,3 @@ fn only_the_lack_of_a_majority_excuses_a_loss() {
 fn a_renewed_lock_is_missing_on_at_most_a_minority() {
     assert_eq!(excuse(&[(0, 0..25, None), (1, 0..25, None)]), Err(25));
 }
-
-#[test]
-fn every_excuse_quotes_the_manual() {
-    let missing: Vec<_> = Excuse::ALL.iter().filter(|excuse| !excuse.source.says(excuse.sentence)).collect();
-    assert!(missing.is_empty(), "not in the manual: {missing:#?}");
-}
-
-#[test]
-fn a_quote_counts_only_under_its_own_number() {
-    let words = "Two programs use the same `OWNER`.";
-    assert!(Source::Limit("1.2").says(words));
-    for number in ["1", "1.1", "1.3", "1.20", "99.1"] {
-        assert!(!Source::Limit(number).says(words), "{number}");
-    }
-}

@@ -31,7 +31,7 @@ fn report_has_every_section() {
         "seed 77, 30 minutes asked for, 4 fault phases",
         "**Passed**",
         "- nulls: 7",
-        "| lost lock: not yet repaired | 2 | Only primaries that have the lock",
+        "| lost lock: not yet repaired | 2 | limit 3.2 |",
         "| RLOCK, REXTEND | 750 | 200 | 40 | 10 |",
         "| SESSION | 0 | 0 | 0 | 0 |",
         "| all | 1500 | 400 | 80 | 20 |",
