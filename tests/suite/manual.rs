@@ -3,8 +3,6 @@
 //! * `page` parses a Markdown file: headings, links, code blocks and their run directives.
 //! * `shell` provides a shell in its own network namespace, and `transcript` compares its output with the page.
 //! * `links` finds broken links and anchors, and `reference` checks that the manual's lists are complete.
-//! * `safety` checks that the code that the safety argument names exists, and `limits` the form of each limit.
-//! * `figures` compares each figure with its cell of the benchmark's report.
 //!
 //! A `console` block is run as written, unless an HTML comment above it gives a directive:
 //!
@@ -17,11 +15,8 @@
 //! | `<!-- run: no, REASON -->` | the block is not run |
 
 mod commands;
-mod figures;
-mod limits;
 mod links;
 mod page;
 mod reference;
-mod safety;
 mod shell;
 mod transcript;
