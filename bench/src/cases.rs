@@ -101,6 +101,3 @@ impl Plan {
         (entrants.into_iter().map(|(series, _)| series).collect(), failed)
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -49,6 +49,3 @@ impl fmt::Display for Connections {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

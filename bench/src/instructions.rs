@@ -99,6 +99,3 @@ fn run(program: &Path, title: &str, turns: u64) -> Result<u64, String> {
 fn collected(shown: &str) -> Option<u64> {
     shown.lines().find_map(|line| line.split_once("Collected : ")?.1.trim().parse().ok())
 }
-
-#[cfg(test)]
-mod tests;

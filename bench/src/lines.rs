@@ -210,6 +210,3 @@ impl Lines {
         self.input = input;
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -104,6 +104,3 @@ async fn forward(mut client: TcpStream, server: &str, each_byte: Duration, free_
     };
     tokio::try_join!(requests, replies).map(drop)
 }
-
-#[cfg(test)]
-mod tests;

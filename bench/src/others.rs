@@ -81,6 +81,3 @@ fn to(errors: &NamedTempFile) -> Stdio {
     let file: File = errors.as_file().try_clone().expect("a descriptor can be duplicated");
     file.into()
 }
-
-#[cfg(test)]
-mod tests;

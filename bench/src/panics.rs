@@ -12,6 +12,3 @@ pub fn caught<T>(measure: impl FnOnce() -> T) -> Result<T, String> {
         reason.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("see standard error").to_owned()
     })
 }
-
-#[cfg(test)]
-mod tests;

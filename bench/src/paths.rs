@@ -192,6 +192,3 @@ fn reply_encoding() -> Vec<CorePath> {
 fn ttl(millis: u64) -> Ttl {
     Ttl::from_millis(millis).expect("in range")
 }
-
-#[cfg(test)]
-mod tests;

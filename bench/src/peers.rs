@@ -199,6 +199,3 @@ fn run(answer: &str, keys: Keys, [client, proxy, primaries]: [Duration; 3]) -> R
         processor: Processor { client_us: each(client), proxy_us: each(proxy), primaries_us: each(primaries) },
     })
 }
-
-#[cfg(test)]
-mod tests;

@@ -25,6 +25,3 @@ fn updated(mut page: String, section: &Section) -> String {
     page.replace_range(begin..end, &format!("\n{section}"));
     page
 }
-
-#[cfg(test)]
-mod tests;

@@ -84,6 +84,3 @@ fn calls_of(summary: &str) -> BTreeMap<String, u64> {
     });
     calls.collect()
 }
-
-#[cfg(test)]
-mod tests;

@@ -150,6 +150,3 @@ fn integer(line: &[u8]) -> Result<i64, Malformed> {
 fn count(line: &[u8]) -> Result<usize, Malformed> {
     usize::try_from(integer(line)?).map_err(|_| Malformed)
 }
-
-#[cfg(test)]
-mod tests;

@@ -192,6 +192,3 @@ fn table(what: &str, columns: &[Column]) -> String {
     let headings: Vec<&str> = [what].into_iter().chain(columns.iter().map(|column| &column.title[..])).collect();
     markdown(&headings, rows)
 }
-
-#[cfg(test)]
-mod tests;

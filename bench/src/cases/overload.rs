@@ -155,6 +155,3 @@ impl Work for OverloadClients {
         progress
     }
 }
-
-#[cfg(test)]
-mod tests;

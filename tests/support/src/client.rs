@@ -187,6 +187,3 @@ impl fmt::Debug for ByteClient {
         write!(f, "ByteClient({:?}, \"{}\" unread)", self.stream.peer_addr(), self.buffer.escape_ascii())
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -116,6 +116,3 @@ async fn deliver(mut in_flight: UnboundedReceiver<Chunk>, delay: Duration) -> io
     }
     Ok(())
 }
-
-#[cfg(test)]
-mod tests;

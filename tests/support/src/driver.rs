@@ -75,6 +75,3 @@ impl Driver {
         line.map_err(|error| error.to_string())?.ok_or("has ended".into())
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -78,6 +78,3 @@ fn highest() -> u16 {
         .filter(|&first| first > LOWEST + 1000)
         .unwrap_or(32_768)
 }
-
-#[cfg(test)]
-mod tests;

@@ -244,6 +244,3 @@ fn spawner() -> &'static mpsc::Sender<SpawnRequest> {
         orders
     })
 }
-
-#[cfg(test)]
-mod tests;

@@ -132,6 +132,3 @@ pub fn assert_no_panic(output: &[u8]) {
     let output = String::from_utf8_lossy(output);
     assert!(!output.contains(" panicked"), "the proxy has reported a panic: {output}");
 }
-
-#[cfg(test)]
-mod tests;

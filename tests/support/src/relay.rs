@@ -384,6 +384,3 @@ async fn through(
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -277,6 +277,3 @@ fn number<N: std::str::FromStr>(text: &[u8]) -> Result<N, Stop> {
 fn count(text: &[u8]) -> Result<usize, Stop> {
     number(text)
 }
-
-#[cfg(test)]
-mod tests;

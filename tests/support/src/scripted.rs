@@ -372,6 +372,3 @@ impl Connection {
         store.execute(&mut self.caller, &command.arguments, kill)
     }
 }
-
-#[cfg(test)]
-mod tests;

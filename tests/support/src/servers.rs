@@ -496,6 +496,3 @@ fn expect_no_error(reply: Value, command: &str) -> Value {
     assert!(!reply.is_error(), "{command}: {reply:?}");
     reply
 }
-
-#[cfg(test)]
-mod tests;

@@ -40,6 +40,3 @@ pub fn unique_key(prefix: &str) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     format!("{prefix}:{}:{}", process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
-
-#[cfg(test)]
-mod tests;

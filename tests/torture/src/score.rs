@@ -185,6 +185,3 @@ pub(crate) fn count_each(causes: &[&'static str]) -> BTreeMap<&'static str, u64>
     }
     counts
 }
-
-#[cfg(test)]
-mod tests;

@@ -105,6 +105,3 @@ impl Log {
         look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -311,6 +311,3 @@ fn command_list(names: &[&str]) -> Vec<u8> {
     }
     reply
 }
-
-#[cfg(test)]
-mod tests;

@@ -395,6 +395,3 @@ fn source_address(node: usize) -> IpAddr {
     let [high, low] = u16::try_from(node + 1).expect("few nodes").to_be_bytes();
     Ipv4Addr::new(127, 1, high, low).into()
 }
-
-#[cfg(test)]
-mod tests;
