@@ -4,8 +4,8 @@ use core::ops::RangeInclusive;
 use core::time::Duration;
 
 pub use crate::lock::bounds::{
-    CLOCK_GAIN, CLOCK_STEP, DRIFT_MARGIN_MS, NAME_MOVE_TIME, PROMPT_REPLY, REFILL_DRIFT_PER_SECOND, REFILL_LEGACY_WAIT,
-    ROUND_MAX_DURATION, SENTINEL_CONFIRMATION, WAIVER_TIMEOUT,
+    CLOCK_GAIN, CLOCK_STEP, DRIFT_MARGIN_MS, NAME_MOVE_TIME, PROMPT_REPLY, ROUND_MAX_DURATION, SENTINEL_CONFIRMATION,
+    WAIVER_TIMEOUT,
 };
 
 /// Length of a token in bytes: 128 random bits and a checksum. It is written as twice as many lower-case hex digits.

@@ -82,7 +82,6 @@ pub use self::fresh_start::{FreshStart, NoFreshStart};
 use self::generation::Generation;
 pub use self::grace::Grace;
 pub use self::incarnations::{Incarnation, Incarnations};
-pub use self::legacy::Peers;
 pub use self::location::{Aliases, Confirmation, Reached};
 pub use self::marker::{Epoch, Marker, MarkerState, is_set_name};
 use self::peer::KnownPrimary;

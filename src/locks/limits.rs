@@ -160,8 +160,8 @@ pub const REFILL_DISPUTED_READERS: usize = 100;
 /// Maximum number of holders of one shared lock that a refill copies. If a lock has more, the refill waits, and the
 /// primary stays quarantined.
 pub const REFILL_READERS: usize = 10_000;
-/// Maximum size of a reply that a refill reads, in bytes. The largest is `CLIENT LIST`, with up to 500 bytes per
-/// client.
+/// Maximum size of a reply that a refill or another background task reads, in bytes. The largest is `CLIENT LIST`,
+/// with up to 500 bytes per client.
 pub const REFILL_REPLY_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum number of key names that a refill remembers, so that it copies a key only once although several primaries
 /// have it. That many take 9 MB.

@@ -110,8 +110,7 @@ pub enum Quarantine {
 /// `refill`: whether a primary that may have lost locks gets copies of the other members' records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refill {
-    /// A primary is refilled only if every key is recognized as a lock, no primary also serves as an upstream, and no
-    /// proxy of version 0.2 or older is connected.
+    /// A primary is refilled only if every key is recognized as a lock, and no primary also serves as an upstream.
     Auto,
     /// A primary is refilled without first checking that its keys are all locks: the operator guarantees that the
     /// primaries hold only locks under `key_prefix`.

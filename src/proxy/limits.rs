@@ -381,9 +381,6 @@ const _: () = {
     assert!(RESERVED_DESCRIPTORS >= (LISTENERS + LINGERING_REJECTIONS + ADMIN_CONNECTIONS + 16) as u64);
     // By default the proxy relays any argument that the protocol allows, and leaves the limit to the upstream.
     assert!(RELAYED_BULK_BYTES_DEFAULT == PROTOCOL_BULK_BYTES.unsigned_abs());
-    // The worst case: the round is timed by a slow clock, and the refill's wait by a fast one.
-    let drift = REFILL_DRIFT_PER_SECOND.as_millis();
-    assert!(REFILL_LEGACY_WAIT.as_millis() * (1_000 - drift) > ROUND_MAX_DURATION.as_millis() * (1_000 + drift));
     assert!(SILENCE_TIMEOUT_MS_DEFAULT > NODE_TIMEOUT_MS_DEFAULT);
     assert!(OUTPUT_BUFFER_BYTES_DEFAULT >= BUFFER_BYTES_DEFAULT);
 };

@@ -2,7 +2,7 @@
 
 mod balancer;
 mod crowd;
-mod upgrade;
+mod marker;
 
 use std::time::Duration;
 

@@ -63,13 +63,11 @@ async fn a_server_that_withholds_anything_else_votes_until_it_loses_data() {
 }
 
 #[tokio::test]
-async fn a_refill_needs_complete_lists_of_keys_and_clients() {
+async fn a_refill_needs_a_complete_list_of_keys() {
     let table = [
         (Reply("SCAN", "*2\r\n$1\r\n0\r\n*0\r\n"), "SCAN does not list all keys"),
         (Reply("SCAN", EMPTY_LIST), "unexpected"),
         (Omission::denied("SCAN"), "NOPERM"),
-        (Reply("CLIENT LIST", EMPTY_TEXT), "CLIENT LIST does not show"),
-        (Omission::denied("CLIENT LIST"), "CLIENT LIST does not show"),
     ];
     join_all(table.map(async |(omission, reason)| {
         let mut fleet = Fleet::start(Kind::any(), 3).await;

@@ -10,14 +10,13 @@ mod veto;
 mod wait;
 
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use redlock_proxy::limits::REFILL_LEGACY_WAIT;
 use support::{Fleet, Kind, Proxy, ProxyOptions, Relay, Value, eventually, run_program};
 
 use self::rolling::{HOUR, Load};
-use crate::common::{PROXY, admin_address, former, get, granted, patient, settled, start, voters};
+use crate::common::{PROXY, admin_address, get, granted, patient, settled, start, voters};
 
 const DAY: &str = "86400000";
 
@@ -224,11 +223,6 @@ async fn a_blocked_refill_reports_its_reason() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     drop(start(options(fleet.addresses())).await);
     fleet[0].flushall().await;
-    wait_for_status(
-        &Proxy::start(PROXY, options(fleet.addresses()).set("clock_drift_factor", "0.06")).await,
-        "is above 0.05",
-    )
-    .await;
     fleet[0].command(&["SET", "inner:redlock-proxy:marker", "of another set"]).await;
     let proxy = Proxy::start(PROXY, options(fleet.addresses())).await;
     wait_for_status(&proxy, "the key_prefix of another set").await;
@@ -237,10 +231,8 @@ async fn a_blocked_refill_reports_its_reason() {
     wait_for_status(&proxy, "it takes 2 others that vote, and there are 1").await;
 }
 
-/// The proxy's ACL user has the permissions that the manual lists, except for `CLIENT LIST`. A primary is then refilled
-/// only if the `refill` setting is `on`.
 #[tokio::test]
-async fn without_client_list_only_refill_on_proceeds() {
+async fn a_refill_needs_no_client_list() {
     let mut fleet = Fleet::start(Kind::Redis, 3).await;
     let user = "ACL SETUSER redlock on >secret ~* &* -@all +info +time +client -client|list +eval +evalsha +set +get +mget +del \
                 +pttl +pexpire +scan +publish +subscribe +zadd +zcount +zrange +zrem +zremrangebyscore +zscore";
@@ -249,33 +241,12 @@ async fn without_client_list_only_refill_on_proceeds() {
     }
     let options =
         options(fleet.addresses().iter().map(|address| format!("redis://redlock:secret@{address}")).collect());
-    let auto = start(options.clone()).await;
-    granted(&auto.command(&["RLOCK", "job", HOUR, "SHARED"]).await);
+    let proxy = start(options).await;
+    granted(&proxy.command(&["RLOCK", "job", HOUR, "SHARED"]).await);
+    settled(&proxy).await;
     fleet[0].flushall().await;
-    wait_for_status(&auto, "CLIENT LIST does not show").await;
-    let began = Instant::now();
-    let _on = Proxy::start(PROXY, options.set("refill", "on")).await;
-    refilled(&auto).await;
-    assert!(began.elapsed() >= REFILL_LEGACY_WAIT, "an older proxy may be connected");
+    refilled(&proxy).await;
     assert!(fleet[0].exists("job").await);
-}
-
-#[tokio::test]
-async fn a_refill_waits_for_the_upgrade_of_the_last_proxy() {
-    let mut fleet = Fleet::start(Kind::any(), 3).await;
-    let old = Proxy::start(former(), options(fleet.addresses())).await;
-    voters(&old, 3).await;
-    let lock = granted(&old.command(&["RLOCK", "job", HOUR]).await);
-    let mut stand_in = fleet[2].connect().await;
-    if stand_in.call(&["CLIENT", "LIST"]).await.text().contains("name=redlock-proxy/") {
-        stand_in.call(&["CLIENT", "SETNAME", "redlock-proxy"]).await;
-    }
-    let new = start(options(fleet.addresses())).await;
-    fleet[0].flushall().await;
-    wait_for_status(&new, "a proxy of version 0.2 or older is connected").await;
-    drop((old, stand_in));
-    refilled(&new).await;
-    assert_eq!(fleet[0].get("job").await, Some(lock.token));
 }
 
 #[tokio::test]

@@ -1,15 +1,14 @@
 //! The durations that are part of a safety argument. Every other wait may last for as long as it is useful.
 //!
 //! Proxies may differ in `node_timeout_ms`, so no proof rests on it. Each bound has two sides, which meet at
-//! [`PROMPT`](SafetyBounds::PROMPT): a proxy takes at most that long, and allows the others at least that long. Versions
-//! up to 0.5 use their own timeout on both sides, so each side also covers an older proxy with the same setting.
+//! [`PROMPT`](SafetyBounds::PROMPT): a proxy takes at most that long, and allows the others at least that long.
 
 use core::time::Duration;
 
 use super::time::{Drift, Ttl};
 
-/// Maximum duration of a round: a vote that is read later does not count. Every proxy's refills rely on this bound, so
-/// it can never be raised.
+/// Maximum duration of a round: a vote that is read later does not count. Every proxy's refills and grace periods
+/// rely on this bound, so it can never be raised.
 pub const ROUND_MAX_DURATION: Duration = Duration::from_secs(5);
 /// The delay of a primary's reply for which repairs and quarantines allow, whatever the `node_timeout_ms` of the proxy that
 /// waits for it. All proxies rely on this value, so it can never change.
@@ -28,12 +27,6 @@ pub const WAIVER_TIMEOUT: Duration = Duration::from_secs(5);
 pub const SENTINEL_CONFIRMATION: Duration = Duration::from_secs(5);
 /// How long a server may still vote after the resolver has begun to show that its name has moved.
 pub const NAME_MOVE_TIME: Duration = Duration::from_secs(5);
-/// The minimum wait before a refill while a proxy of version 0.3 or older may be connected. Such a proxy still counts
-/// votes cast before the loss, so the wait covers its longest lock attempt, even with clock drift.
-pub const REFILL_LEGACY_WAIT: Duration = Duration::from_secs(6);
-/// Maximum drift per second between two proxies' clocks at which `REFILL_LEGACY_WAIT` still outlasts an older proxy's
-/// longest lock attempt.
-pub const REFILL_DRIFT_PER_SECOND: Duration = Duration::from_millis(50);
 
 /// The time limits on which mutual exclusion and the finality of a release depend.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +36,7 @@ pub struct SafetyBounds {
 }
 
 impl SafetyBounds {
-    /// How long a round counts votes. A refill waits for the rounds of older proxies by this bound.
+    /// How long a round counts votes.
     pub const ROUND: Duration = ROUND_MAX_DURATION;
     /// The delay of a reply for which every proxy allows.
     pub const PROMPT: Duration = PROMPT_REPLY;

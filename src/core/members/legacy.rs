@@ -4,28 +4,10 @@
 //! Those of 0.1 store no membership record. So a set that they have begun has none, and they may mark a server that has a
 //! copy of another's.
 
-use core::time::Duration;
-
 use super::Membership;
 use super::peer::KnownPrimary;
-use crate::limits::{RECHECK_DELAY, REFILL_LEGACY_WAIT};
+use crate::limits::RECHECK_DELAY;
 use crate::lock::Moment;
-
-/// The oldest version that may be connected to the primaries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Peers {
-    /// It discards votes that a primary cast before it lost its data.
-    Current,
-    /// It is 0.3 or older, knows no incarnations, and so may still count such a vote.
-    Legacy,
-}
-
-impl Peers {
-    /// How long after a loss a refill must wait for their lock attempts to end.
-    pub fn refill_wait(self) -> Duration {
-        if self == Self::Legacy { REFILL_LEGACY_WAIT } else { Duration::ZERO }
-    }
-}
 
 impl Membership {
     /// Whether proxies of 0.1 have begun the set.

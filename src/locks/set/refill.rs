@@ -3,8 +3,7 @@
 //!
 //! A lock needs a copy on that primary only if the primary's vote counted towards it before the loss. The *sources* are
 //! other members, of which at least one has also voted for any such lock. They have stored the primary's new
-//! incarnation before they are read, so a vote that a source casts later voids the lost one. Proxies of version 0.3 and
-//! older know no incarnations, so while one is connected a refill first waits until their rounds have ended.
+//! incarnation before they are read, so a vote that a source casts later voids the lost one.
 //!
 //! 1. *Wait*. Meanwhile count the locks, and check that every key on the primary and the sources is [in
 //!    scope](RefillScope). The later steps check each key again before they touch it.
@@ -54,8 +53,8 @@ use self::veto::VETO_KEY;
 use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::limits::{
-    DRIFT_MARGIN_MS, RECORD_MS, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES, REFILL_DRIFT_PER_SECOND,
-    REFILL_NAMES_MAX, REFILL_NAMES_MIN, REFILL_PAUSE_LONGEST, REFILL_POLL, REFILL_READ_BATCH, REFILL_READERS_PER_EDIT,
+    DRIFT_MARGIN_MS, RECORD_MS, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES, REFILL_NAMES_MAX,
+    REFILL_NAMES_MIN, REFILL_PAUSE_LONGEST, REFILL_POLL, REFILL_READ_BATCH, REFILL_READERS_PER_EDIT,
     REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY, REFILL_SWEEPS, REFILL_TIME_PER_LOCK,
     REFILL_WRITE_BATCH, RESUME_RETRIES,
 };
@@ -64,7 +63,6 @@ use crate::lock::{
     Resource, SafetyBounds,
 };
 use crate::primary::discovery::locator::locked;
-pub use crate::primary::members::Peers;
 use crate::primary::members::{Members, Promise, RefillKind};
 use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY, TOMBSTONE};
 use crate::primary::{Marker, NoVoteReason, RefillOrder};
@@ -143,16 +141,8 @@ pub enum RefillError {
                  or set refill: on if all keys are locks"
     )]
     UnprovenKey(String, Bytes),
-    /// A lock attempt on another proxy could outlast the wait that precedes copying.
-    #[error("clock_drift_factor is above 0.05")]
-    Drift,
     #[error("a primary is also the upstream")]
     Upstream,
-    /// Its lock attempts have no time limit, so a refill cannot wait for them to end.
-    #[error("a proxy of version 0.2 or older is connected")]
-    OldVersion,
-    #[error("CLIENT LIST does not show which proxies are connected; allow it, or set refill: on")]
-    UnknownClients,
     /// A refill could overwrite that set's locks.
     #[error("the key_prefix of another set on it begins with this one's")]
     InnerSet,
@@ -187,8 +177,8 @@ struct Attempt<'a> {
     node: NodeId,
     order: RefillOrder,
     progress: RefillProgress,
-    /// When copying may start, and afterwards when the target may vote. The lock attempts that were in flight at the data
-    /// loss must end first, because older proxies and Redlock libraries would still count the lost vote.
+    /// When copying may start, and afterwards when the target may vote. The lock attempts that were in flight at the
+    /// data loss must end first, because Redlock libraries know no incarnations, and would still count the lost vote.
     begins: Moment,
     next_claim: Mutex<Moment>,
     /// Batches of copied locks, each with the time at which to sweep it.
@@ -294,7 +284,6 @@ impl Refiller {
     /// Makes one attempt. `failures` counts earlier ones, and rotates the choice of sources. `unproven` is the key that
     /// stopped the previous one; checking it first saves scanning the servers again.
     async fn refill(&self, mut order: RefillOrder, failures: usize, unproven: Option<Bytes>) -> Refilled<()> {
-        self.check_drift()?;
         let voting = order.sources.len();
         let needed = order.needed.max(1);
         if voting < needed {
@@ -322,14 +311,14 @@ impl Refiller {
         };
 
         // Check before claiming: a claim would block another proxy that is allowed to refill.
-        attempt.check_users(&members).await?;
+        self.set.check_vetoes(&members).await?;
         attempt.require_locks(unproven.as_slice()).await?;
         if attempt.order.kind == RefillKind::Resume {
             attempt.resume(&members).await?;
         } else {
             attempt.copy_from_sources(&members).await?;
         }
-        self.set.check_users(&members).await?;
+        self.set.check_vetoes(&members).await?;
         attempt.check_order()?;
         self.set.mark(&attempt.order).await
     }
@@ -341,16 +330,12 @@ impl Refiller {
             self.rehearse(members, order.quarantine, None).await?;
             self.set.check_grace_unneeded().await?;
         } else {
-            self.set.check_users(members).await?;
+            self.set.check_vetoes(members).await?;
         }
         // Another proxy may have begun to let it resume.
         self.set.claim(&order.marker, RefillProgress::default()).await?;
         self.set.prepare(order);
         Err(RefillError::Changed)
-    }
-
-    fn check_drift(&self) -> Refilled<()> {
-        (self.drift.during(Duration::from_secs(1)) <= REFILL_DRIFT_PER_SECOND).then_some(()).ok_or(RefillError::Drift)
     }
 
     /// Returns those of `names` on `node` whose type and ttl must be read to decide whether they are locks. One `MGET`
@@ -372,20 +357,12 @@ impl Attempt<'_> {
     async fn copy_from_sources(&mut self, members: &[NodeId]) -> Refilled<()> {
         self.survey().await?;
         self.wait().await?;
-        // Meanwhile another proxy may have vetoed the refill, or an older one may have connected.
-        self.check_users(members).await?;
-        self.wait().await?;
+        // Meanwhile another proxy may have vetoed the refill.
+        self.refiller.set.check_vetoes(members).await?;
         self.check_inner_sets().await?;
         self.sweep_own().await?;
         self.copy_all().await?;
         self.sweep_remaining().await
-    }
-
-    /// Fails if a proxy's configuration or version forbids the refill, and delays the next step for older [`Peers`].
-    async fn check_users(&mut self, members: &[NodeId]) -> Refilled<()> {
-        let peers = self.refiller.set.check_users(members).await?;
-        self.begins = self.begins.max(self.order.since.after(peers.refill_wait()));
-        Ok(())
     }
 
     /// Scans the keys before any lock is copied. Counts the locks of one source, for progress reports, and fails if a
@@ -535,12 +512,12 @@ impl Attempt<'_> {
     /// two values persist, there is no way to tell which is the held lock, so the key is blocked.
     async fn resolve_disputes(&mut self, mut disputes: Disputes) -> Refilled<()> {
         let mut backoff = Backoff::between(REFILL_RETRY_FIRST, REFILL_RETRY_MAX);
-        let Refiller { set, clock, .. } = self.refiller;
+        let clock = &self.refiller.clock;
         let attempts_end = clock.now().after(SafetyBounds::ROUND);
         while !disputes.is_empty() {
             self.writes_blockers = backoff.peek() >= REFILL_BLOCKER_DELAY;
             sleep(backoff.next_delay()).await;
-            self.blocks_keys = clock.now() > attempts_end && set.knows_key_blockers(&self.sources_and_primary()).await;
+            self.blocks_keys = clock.now() > attempts_end;
             let earlier = std::mem::take(&mut disputes);
             for names in read_chunks(&earlier.keys().cloned().collect::<Vec<_>>()) {
                 disputes.extend(self.copy(names, &earlier).await?);

@@ -1,14 +1,9 @@
 //! How long a refill waits before it copies. The tests read the wait from the announced progress.
 
-use futures_util::future::join_all;
-use support::{Fleet, Kind, Proxy, Value, eventually};
+use support::{Fleet, Kind, Proxy, eventually};
 
 use super::{options, refilled};
 use crate::common::{primary_field, start};
-
-/// The command that creates an ACL user with the permissions that the manual lists.
-const USER: &str = "ACL SETUSER redlock on >secret ~* &* -@all +info +time +client +eval +evalsha +set +get +mget +del +pttl \
-                    +pexpire +scan +strlen +publish +subscribe +zadd +zcount +zrange +zrem +zremrangebyscore +zscore";
 
 /// Flushes the first primary until RPRIMARIES shows a refill in progress. Returns the proxy's estimate of the seconds
 /// until that primary votes again.
@@ -28,23 +23,11 @@ async fn expected_seconds(fleet: &mut Fleet, proxy: &Proxy) -> u64 {
 }
 
 #[tokio::test]
-async fn the_wait_is_long_only_while_version_0_3_is_connected() {
-    join_all(Kind::all().iter().map(|kind| waits_for_version_0_3(*kind))).await;
-}
-
-async fn waits_for_version_0_3(kind: Kind) {
-    let mut fleet = Fleet::start(kind, 3).await;
-    for server in fleet.iter() {
-        assert_eq!(server.command(&USER.split(' ').collect::<Vec<_>>()).await, Value::ok());
-    }
-    let addresses = fleet.addresses().iter().map(|address| format!("redis://redlock:secret@{address}")).collect();
-    let proxy = start(options(addresses)).await;
-    assert_eq!(expected_seconds(&mut fleet, &proxy).await, 1, "{kind}");
+async fn by_default_a_refill_does_not_wait() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(fleet.addresses())).await;
+    assert_eq!(expected_seconds(&mut fleet, &proxy).await, 1);
     refilled(&proxy).await;
-
-    let mut old_link = fleet[2].connect().await;
-    old_link.call(&["CLIENT", "SETNAME", "redlock-proxy/2"]).await;
-    eventually(async || expected_seconds(&mut fleet, &proxy).await > 2, "the long wait").await;
 }
 
 #[tokio::test]

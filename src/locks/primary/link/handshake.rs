@@ -39,9 +39,9 @@ const LOG_TARGET: &str = "redlock_proxy::primary::link::handshake";
 /// remain after that, the handshake fails.
 const MAX_KILLS: usize = 1_000;
 
-/// The name of this version's connections to primaries in `CLIENT LIST`. It tells a refilling proxy that this one
-/// limits the duration of its lock attempts, and discards votes that a primary cast before it lost its data.
-pub(crate) const CLIENT_NAME: &str = "redlock-proxy/4";
+/// The name of the proxy's connections to primaries in `CLIENT LIST`. Proxies of 0.9.0 delay or refuse a refill beside
+/// `redlock-proxy` and `redlock-proxy/2`, and write no key blocker beside `redlock-proxy/3`.
+const CLIENT_NAME: &str = "redlock-proxy/4";
 
 const SET_NAME: &[&[u8]] = &[b"CLIENT", b"SETNAME", CLIENT_NAME.as_bytes()];
 const CLIENT_ID: &[&[u8]] = &[b"CLIENT", b"ID"];
@@ -279,7 +279,7 @@ async fn require_own_cluster(wire: &mut Wire, settings: &Settings, slot: u16) ->
 
 /// Returns a refusal that matters only if the server then closes the connection.
 fn name_refusal(answer: Answer) -> Result<Option<NoVoteReason>, NoVoteReason> {
-    // The name is for readers of `CLIENT LIST`, such as a refill. A server that does not support names may still vote.
+    // The name is only for readers of `CLIENT LIST`. A server that does not support names may still vote.
     // But a server at its client limit sends its error in place of the first reply, and closes the connection.
     match answer {
         Answer::Error(error) => match classify(&error) {

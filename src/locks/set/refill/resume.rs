@@ -29,7 +29,7 @@ impl Attempt<'_> {
         }
         self.prolong(names).await?;
         self.begins = self.begins.max(clock.now().after(CLOCK_GAIN + drift.during(CLOCK_GAIN)));
-        self.check_users(members).await?;
+        set.check_vetoes(members).await?;
         self.wait().await
     }
 

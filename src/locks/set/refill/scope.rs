@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Stored;
-use super::servers::legacy::may_be_old_token;
 use crate::entropy::token_checksum;
 use crate::limits::{RECORD_MS, TOKEN_HEX_DIGITS, TOKEN_RANDOM_BYTES};
 use crate::lock::{FORMAT, RESERVED_PREFIX, STATE_DIGITS, Token};
@@ -26,7 +25,7 @@ pub enum RefillScope {
 impl RefillScope {
     /// Given what different primaries store under `name`, returns the index of the first entry that stops a refill.
     pub fn first_foreign(self, name: &[u8], found: &[Stored], quarantine: Duration) -> Option<usize> {
-        found.iter().position(|stored| !self.is_proven(name, stored) && !may_be_old_token(stored, quarantine))
+        found.iter().position(|stored| !self.is_proven(name, stored) && !may_be_unchecked_token(stored, quarantine))
     }
 
     /// Whether `stored` is certainly not application data, so that a refill may delete or replace it.
@@ -57,6 +56,13 @@ pub(crate) fn may_be_lock(stored: &Stored, quarantine: Duration) -> bool {
         Stored::Set(members, left_ms) => ends(left_ms) || are_readers(members),
         Stored::Other(left_ms) => ends(left_ms),
     }
+}
+
+/// A stored token may have no checksum, and may then as well be a digest. It stops no refill, because copying it to a
+/// free key destroys nothing. But it is not proven to be a lock.
+fn may_be_unchecked_token(stored: &Stored, quarantine: Duration) -> bool {
+    let Stored::Text(value, left_ms) = stored else { return false };
+    token_digits(value).is_some() && Duration::from_millis(*left_ms) <= quarantine
 }
 
 /// Whether all members of a sorted set are tokens of a shared lock.

@@ -5,8 +5,6 @@
 //! every request ends by reading the clock and the marker, and is validated by the same rules. Apart from `SCAN`, a
 //! refill needs no ACL permissions beyond those for locks. It uses `STRLEN`, if allowed, to avoid reading large values.
 
-pub(super) mod legacy;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -17,9 +15,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::veto::{VETO_KEY, VETO_OFF, VETO_UPSTREAM, is_upstream_a_primary};
-use super::{
-    Edit, Peers, RefillError, RefillProgress, RefillScope, RefillStatus, Refilled, Refiller, Stored, calls, locked,
-};
+use super::{Edit, RefillError, RefillProgress, RefillScope, RefillStatus, Refilled, Refiller, Stored, calls, locked};
 use crate::clock::Clock;
 use crate::limits::{
     COUNTERS_SCAN_BATCH, HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG,
@@ -480,15 +476,6 @@ impl RefillWire {
     /// Waits until the result of [`order`](Self::order) may have changed. Waits at most [`REFILL_POLL`].
     pub(crate) async fn order_changed(&self) {
         let _ = timeout(REFILL_POLL, self.members_changed.notified()).await;
-    }
-
-    /// Checks the target and the sources for a veto, and for a connected proxy that is too old.
-    ///
-    /// The other members need no check. A lock attempt that counts a vote that the target has lost also needs that of a
-    /// source. So its proxy is either still connected to that source or has already received that vote.
-    pub(crate) async fn check_users(&self, members: &[NodeId]) -> Refilled<Peers> {
-        self.check_vetoes(members).await?;
-        self.oldest_peers(members).await
     }
 
     /// Returns the next page of key names, which is empty once the scan is done. The names may be slices of the whole

@@ -1,8 +1,8 @@
 //! A proxy's reasons not to refill, published on the primaries so that they bind every proxy and `run` job of the set.
 //!
-//! `refill: off` is stored on every primary without an expiry: it must hold while no such proxy runs, and versions up
-//! to 0.3 ignore keys without one. An upstream that is also a primary is detected when a refill is due, and published
-//! as a lease on the quarantined primary, so that it ends by itself once the configuration is corrected.
+//! `refill: off` is stored on every primary without an expiry: it must hold while no such proxy runs. An upstream
+//! that is also a primary is detected when a refill is due, and published as a lease on the quarantined primary, so
+//! that it ends by itself once the configuration is corrected.
 
 use std::sync::Arc;
 
