@@ -20,8 +20,7 @@ impl Refiller {
         quarantine: Duration,
         census: Option<&Census>,
     ) -> Refilled<()> {
-        self.set.check_users(voters).await?;
-        self.check_drift()?;
+        self.set.check_vetoes(voters).await?;
         try_join_all(voters.iter().map(|node| self.check_keys(*node, quarantine, census))).await?;
 
         let Some(census) = census else { return Ok(()) };
@@ -132,10 +131,8 @@ impl RefillError {
     /// The clause to append to the error's text, unless that has a remedy already.
     pub(crate) const fn remedy(&self) -> &'static str {
         match self {
-            Self::Off | Self::Vetoed(_) | Self::UnprovenKey(..) | Self::UnknownClients => "",
-            Self::Drift => "; lower it",
+            Self::Off | Self::Vetoed(_) | Self::UnprovenKey(..) => "",
             Self::Upstream => "; give the locks servers of their own, or set a key_prefix and refill: on",
-            Self::OldVersion => "; upgrade it",
             Self::InnerSet => {
                 "; give the sets different databases or prefixes or, if the other is abandoned, delete its keys that contain redlock-proxy:"
             }
