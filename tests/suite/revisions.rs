@@ -61,16 +61,16 @@ pub(crate) async fn connect(server: &Server, clock: Clock) -> Primaries {
 /// and some contain letters, including an `E` that Lua could misread as an exponent.
 fn record(random: &mut Random) -> AdoptedRecord {
     let (value, grant) = random.pick(&[("1", 'A'), ("1", 'A'), ("1", 'A'), ("1", 'A'), ("1", 'B'), ("", 'A')]);
-    let legacy = AdoptedRecord::parse(&format!("{value}:{grant}{}", "7".repeat(39)).into()).expect("a record");
+    let untagged = AdoptedRecord::parse(&format!("{value}:{grant}{}", "7".repeat(39)).into()).expect("a record");
     let mut ballot = || random.pick(&[1, 9, 10, 0x1e2, 0xfff_fff0]);
     let (first, second) = (ballot(), ballot());
     match random.below(6) {
-        0 => legacy,
-        1 => legacy.promising(first),
-        2 => legacy.confirmed(first),
-        3 => legacy.written(b"2", first),
-        4 => legacy.written(legacy.value(), first).promising(second),
-        _ => legacy.released(first),
+        0 => untagged,
+        1 => untagged.promising(first),
+        2 => untagged.confirmed(first),
+        3 => untagged.written(b"2", first),
+        4 => untagged.written(untagged.value(), first).promising(second),
+        _ => untagged.released(first),
     }
 }
 
@@ -90,7 +90,7 @@ async fn servers_revise_records_as_specified() {
             let (stored, left_ms) = (record(&mut random), random.pick(&MINUTES_MS));
             client.call(&["SET", "lock", &text(&stored), "PX", &left_ms.to_string()]).await;
             let (record, ttl) = (record(&mut random), Ttl::clamped(random.pick(&MINUTES_MS)));
-            // Never in the format of 0.3.
+            // A proposal always has ballots.
             let proposal = record.promising(record.promised());
             let revision = match random.below(4) {
                 0 if random.percent(50) => Revision::Replace { found: stored.clone(), record: stored.promising(5) },

@@ -1,8 +1,7 @@
 //! The record of an adopted lock, and the revisions that a primary makes to it.
 //!
 //! Every grant is a replicated register of its own (CASPaxos), and its record on a primary is that acceptor's state.
-//! The record is the client's value, a colon and 40 upper-case hex digits, which is all that versions 0.2 and 0.3
-//! expect of it:
+//! The record is the client's value, a colon and 40 upper-case hex digits:
 //!
 //! | digits | field | |
 //! |---:|---|---|
@@ -12,7 +11,7 @@
 //! | 7 | accepted | the last ballot that the primary accepted; 0: none, and the take may still be withdrawn |
 //! | 7 | promised | the primary accepts no lower ballot |
 //!
-//! A record of 0.2 or 0.3 is random throughout. It is read as a grant whose ballots are all 0.
+//! A stored record may lack the format tag, and be random throughout. It is read as a grant whose ballots are all 0.
 
 use alloc::format;
 use core::fmt;
@@ -23,8 +22,7 @@ use super::name::Token;
 use super::time::Ttl;
 use crate::limits::TOKEN_HEX_DIGITS;
 
-/// The hex digits that mark the record of an adopted lock as containing Paxos ballots. Records written by versions 0.2
-/// and 0.3 have none.
+/// The hex digits that mark the record of an adopted lock as containing Paxos ballots.
 pub const FORMAT: &str = "BA110";
 
 /// A [blocker](AdoptedRecord::blocker) for every holder of a key, adopted or not. A refill writes it if its sources keep
@@ -68,14 +66,13 @@ impl AdoptedRecord {
     }
 
     /// Returns whether it is unsafe for a refill to copy an adopted lock. `sources` has the key's value on each source.
-    /// Copying is unsafe if some have a record with Paxos ballots and some have no value. The proxy must then wait, or
-    /// write a [`blocker`](Self::blocker) instead.
+    /// Copying is unsafe if some have its record and some have no value. The proxy must then wait, or write a
+    /// [`blocker`](Self::blocker) instead.
     ///
     /// Such a lock may be held, with a quorum that included the lost record. But it may also have been released or
     /// refused, with a delete that missed a primary. A copy would then put it on a quorum again.
     pub fn is_in_doubt<'a>(sources: impl Iterator<Item = Option<&'a Bytes>> + Clone) -> bool {
-        sources.clone().any(|record| record.is_none())
-            && sources.flatten().any(|record| Self::parse(record).is_some_and(|record| !record.is_legacy()))
+        sources.clone().any(|record| record.is_none()) && sources.flatten().any(|record| Self::parse(record).is_some())
     }
 
     /// Returns whether `record` marks an adopted lock as released. A release request with such a record deletes every
@@ -130,12 +127,6 @@ impl AdoptedRecord {
 
     pub const fn is_released(&self) -> bool {
         self.version == RELEASED
-    }
-
-    /// Returns whether the record has no Paxos ballots, because it was written by proxy version 0.2 or 0.3. Those
-    /// generate new random digits for every renewal.
-    pub fn is_legacy(&self) -> bool {
-        ballots_in(&self.bytes).is_none()
     }
 
     /// Returns the lowest Paxos ballot that the primary with this record can still promise, or `None` if all 2^28 are

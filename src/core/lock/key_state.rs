@@ -87,9 +87,6 @@ impl KeyState {
     }
 
     /// Whether the replies in `inspect` prove that the acquisition to which `record` belongs is not stored on a quorum.
-    ///
-    /// A proxy of version 0.2 or 0.3 renews a lock by writing the client's value with a new random suffix, so its
-    /// records with the same value may belong to this acquisition.
     pub fn rules_out(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> bool {
         Self::lacking(inspect, quorum, record).len() >= quorum.denying()
     }
@@ -104,7 +101,7 @@ impl KeyState {
             _ => None,
         };
         let mut records: Vec<_> = quorum.nodes().filter_map(stored).collect();
-        records.retain(|(record, _)| !record.is_blocker() && !record.is_legacy());
+        records.retain(|(record, _)| !record.is_blocker());
         records.sort_by_key(|(record, left)| (record.grant().to_vec(), recency(record), *left));
 
         let grants = records.chunk_by(|(one, _), (other, _)| one.grant() == other.grant());
@@ -119,11 +116,8 @@ impl KeyState {
 
     /// Returns the members that are known to lack the acquisition to which `record` belongs.
     pub fn lacking(inspect: &InspectTally, quorum: Quorum, record: &AdoptedRecord) -> NodeSet {
-        let may_be_same = |other: AdoptedRecord| {
-            other.grant() == record.grant()
-                || other.as_bytes() == KEY_BLOCKER.as_bytes()
-                || other.value() == record.value() && (other.is_legacy() || record.is_legacy())
-        };
+        let may_be_same =
+            |other: AdoptedRecord| other.grant() == record.grant() || other.as_bytes() == KEY_BLOCKER.as_bytes();
         let lacks = |node: &NodeId| match inspect.vote(*node) {
             InspectVote::Held(Holder::Value(bytes), _) => !AdoptedRecord::parse(bytes).is_some_and(may_be_same),
             InspectVote::Held(..) | InspectVote::Free => true,

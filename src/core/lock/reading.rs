@@ -52,7 +52,7 @@ impl Reading {
 
     /// Whether the key is free, or has a grant other than that of `record`.
     pub fn is_after(&self, record: &AdoptedRecord) -> bool {
-        let is_other = |latest: &AdoptedRecord| latest.grant() != record.grant() && !latest.is_legacy();
+        let is_other = |latest: &AdoptedRecord| latest.grant() != record.grant();
         match self {
             Self::Free => true,
             Self::Released(latest) => is_other(latest),

@@ -94,8 +94,8 @@ pub(super) fn any_path<R: Walked>() -> impl Strategy<Value = (usize, usize, Path
 /// Returns the stored value that `letter` stands for in these tests, or `None` for any other letter.
 ///
 /// `a`: a newly acquired adopted lock. `p`: the same, with a ballot promised. `c`: confirmed. `r`: renewed. `x`:
-/// released. `b`: another client's acquisition with the same value. `l`: that value's record as version 0.3 writes it.
-/// `t`: a token of RLOCK. `?`: the blocker for `a`.
+/// released. `b`: another client's acquisition with the same value. `t`: a token of RLOCK.
+/// `?`: the blocker for `a`.
 pub(super) fn record(letter: char) -> Option<Bytes> {
     let bytes = |token: Token| Bytes::copy_from_slice(token.as_bytes());
     let sign = |byte| bytes(Token::sign(Some(&Owner::of_value("1").expect("short")), [byte; 20]));
@@ -108,7 +108,6 @@ pub(super) fn record(letter: char) -> Option<Bytes> {
         'x' => bytes(take.released(3).token()),
         '?' => bytes(take.blocker().token()),
         'b' => sign(2),
-        'l' => format!("1:{}", "E".repeat(40)).into(),
         't' => bytes(Token::sign(None, [4; 20])),
         _ => return None,
     })

@@ -570,8 +570,8 @@ impl<'a> Execution<'a> {
     /// Answers a command that may not change the grant of `record`. If it has read an earlier grant too, it takes effect
     /// between the two, when the key was free.
     fn precede(&self, record: &AdoptedRecord) -> Tried {
-        let is_earlier = |first: &AdoptedRecord| first.grant() != record.grant() && !first.is_legacy();
-        let was_free = !record.is_legacy() && self.patience.first_held.as_ref().is_some_and(is_earlier);
+        let is_earlier = |first: &AdoptedRecord| first.grant() != record.grant();
+        let was_free = self.patience.first_held.as_ref().is_some_and(is_earlier);
 
         match self.evaluate(None) {
             Ok(on_free) if was_free && on_free.change == KeyChange::Nothing => Ok(unchanged(on_free)),

@@ -12,7 +12,7 @@ proptest! {
     #[test]
     fn every_record_of_a_grant_keeps_the_released_format(value: Vec<u8>, random: [u8; 20], ballot in 1..RELEASED) {
         let take = taken(&value, random);
-        prop_assert_eq!((take.version, take.accepted, take.promised, take.is_legacy()), (0, 0, 0, false));
+        prop_assert_eq!((take.version, take.accepted, take.promised), (0, 0, 0));
         for record in [take.promising(ballot), take.confirmed(ballot), take.written(&value, ballot), take.released(ballot)] {
             prop_assert_eq!(Token::value_in(&record.bytes), Some(&value[..]));
             prop_assert_eq!(record.grant(), take.grant());
@@ -23,9 +23,9 @@ proptest! {
 }
 
 #[test]
-fn a_record_of_an_older_version_is_an_unconfirmed_grant() {
+fn a_record_without_ballots_is_an_unconfirmed_grant() {
     let record = AdoptedRecord::parse(&"me:C0FFEE0123456789ABCDEF0123456789ABCDEF01".into()).expect("a record");
-    assert!(record.is_legacy() && record.accepted() == 0 && record.value() == b"me");
+    assert!(record.accepted() == 0 && record.value() == b"me");
     assert_eq!(record.confirmed(1).bytes, "me:C0FFEE01234567BA110000000000000010000001");
     assert_eq!(record.confirmed(1).version_id(), record.version_id());
     assert_ne!(record.written(b"me", 1).version_id(), record.version_id());

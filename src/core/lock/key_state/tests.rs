@@ -38,13 +38,6 @@ fn a_read_proves_only_what_no_missing_answer_changes() {
 }
 
 #[test]
-fn a_renewal_by_an_older_proxy_does_not_look_like_a_free_key() {
-    assert_eq!(observe("abf"), Some(KeyState::Free));
-    assert_eq!(observe("alf"), None);
-    assert!(state("lla").latest().is_legacy());
-}
-
-#[test]
 fn a_version_is_chosen_once_a_quorum_has_accepted_it() {
     // Letters, chosen, idle, next ballot, time to live.
     for (letters, is_chosen, is_idle, ballot, left_ms) in [

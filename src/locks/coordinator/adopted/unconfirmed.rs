@@ -119,7 +119,7 @@ impl Execution<'_> {
     /// A read takes effect between the grant and the next. A rival is refused by it, since no client can rely on it any more.
     fn result_after_end(&self, state: &GrantState) -> Option<Evaluated> {
         let record = state.latest();
-        if self.code.watch.is_some() || record.is_legacy() {
+        if self.code.watch.is_some() {
             return None;
         }
 

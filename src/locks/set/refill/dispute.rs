@@ -47,7 +47,7 @@ impl Dispute {
 /// of that acquisition replaced by its [blocker](AdoptedRecord::blocker), and without the sources that have no key. The
 /// results agree unless one shows another holder. Returns `None` if no such lock was found.
 pub(super) fn as_blockers(found: &[Stored]) -> Option<Vec<Stored>> {
-    let record_of = |stored: &Stored| AdoptedRecord::parse(stored.text()?).filter(|record| !record.is_legacy());
+    let record_of = |stored: &Stored| AdoptedRecord::parse(stored.text()?);
     let blocker = found.iter().find_map(record_of)?.blocker();
     let replace = |stored: &Stored| match (stored, record_of(stored)) {
         (Stored::Text(_, left_ms), Some(record)) if record.grant() == blocker.grant() => {

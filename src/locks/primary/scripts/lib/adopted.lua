@@ -10,7 +10,7 @@ function adopted.grant(record)
   return record:sub(-40, -27)
 end
 
--- A record of 0.2 or 0.3 has random digits instead of the tag and the ballots.
+-- A stored record may have random digits instead of the tag and the ballots.
 function adopted.has_ballots(record)
   return record:sub(-26, -22) == 'BA110'
 end
