@@ -30,10 +30,7 @@ pub(super) fn run(action: &AdoptAction) -> Exit {
 
 async fn report(proxies: &mut Proxies, pattern: Option<&str>) -> io::Result<Answer> {
     let words: Vec<&[u8]> = ["RLOCKS", "ADOPTION"].into_iter().chain(pattern).map(str::as_bytes).collect();
-    Proxy::connect(proxies.choose().await).await?.ask(&words, TIMEOUT).await.map_err(|error| match error.kind() {
-        io::ErrorKind::Unsupported => io::Error::other("this needs a proxy that is newer than 0.6"),
-        _ => error,
-    })
+    Proxy::connect(proxies.choose().await).await?.ask(&words, TIMEOUT).await
 }
 
 fn entries<'a>(report: &'a Answer, name: &str) -> io::Result<Vec<Fields<'a>>> {

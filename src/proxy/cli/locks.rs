@@ -30,11 +30,7 @@ pub(super) fn list(args: &LocksArgs) -> Exit {
             let mut proxy = Proxy::connect(proxies.choose().await).await?;
             let (pattern, count) = (name(&args.pattern), args.count.to_string());
             let words = [&b"RLOCKS"[..], b"MATCH", pattern, b"COUNT", count.as_bytes(), b"DETAILS"];
-            let listed = match proxy.ask(&words, LIST_TIMEOUT).await {
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => proxy.ask(&words[..5], LIST_TIMEOUT).await,
-                listed => listed,
-            };
-            let Answer::Array(locks) = listed? else { return Err(not_a_proxy()) };
+            let Answer::Array(locks) = proxy.ask(&words, LIST_TIMEOUT).await? else { return Err(not_a_proxy()) };
             let locks = locks.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
             let shown = if args.json { as_json(&locks) } else { as_table(&locks, args.count) };
             let is_page = args.watch.is_some() && !args.json && io::stdout().is_terminal();
@@ -76,16 +72,11 @@ fn line(lock: Fields<'_>) -> [String; 8] {
         or_none(lock.text("owner")),
         lock.number("ttl").map_or("never".to_owned(), duration),
         lock.number("waiters").unwrap_or(0).to_string(),
-        or_none(lock.text(client_field(lock))),
+        or_none(lock.text("client")),
         lock.text("holder"),
         or_none(lock.number("age").map(duration).unwrap_or_default()),
         or_none(lock.number("all_waiters").map(|count| count.to_string()).unwrap_or_default()),
     ]
-}
-
-/// Returns the field that names the holder's client. Older proxies know it only for session locks.
-fn client_field(lock: Fields<'_>) -> &'static str {
-    if lock.bytes("client").is_some() { "client" } else { "session" }
 }
 
 /// Formats the locks as a single line of JSON, so that a program can read `--watch` output line by line.
@@ -98,7 +89,7 @@ fn as_json(locks: &[Fields<'_>]) -> String {
             "owner": text(*lock, "owner"),
             "holder": text(*lock, "holder"),
             "mode": text(*lock, "mode"),
-            "client": text(*lock, client_field(*lock)),
+            "client": text(*lock, "client"),
             "age_ms": lock.number("age"),
             "waiters": lock.number("waiters"),
             "all_waiters": lock.number("all_waiters"),
@@ -147,13 +138,9 @@ async fn break_one(proxies: &mut Proxies, key: &[u8], is_confirmed: bool) -> io:
 /// Lists the locks whose owners match `pattern`.
 async fn list_owned(proxy: &mut Proxy, pattern: &[u8]) -> io::Result<Vec<Answer>> {
     let count = LISTED_LOCKS.to_string();
-    match proxy.ask(&[b"RLOCKS", b"OWNER", pattern, b"COUNT", count.as_bytes(), b"DETAILS"], LIST_TIMEOUT).await {
-        Ok(Answer::Array(locks)) => Ok(locks),
-        Ok(_) => Err(not_a_proxy()),
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-            Err(io::Error::other("--owner needs a proxy of version 0.6 or later"))
-        }
-        Err(error) => Err(error),
+    match proxy.ask(&[b"RLOCKS", b"OWNER", pattern, b"COUNT", count.as_bytes(), b"DETAILS"], LIST_TIMEOUT).await? {
+        Answer::Array(locks) => Ok(locks),
+        _ => Err(not_a_proxy()),
     }
 }
 

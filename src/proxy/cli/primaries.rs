@@ -24,7 +24,7 @@ use super::proxy::{Proxy, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
 use crate::config::{Address, Endpoint};
 use crate::limits::{PING_TIMEOUT, REHEARSAL_TIMEOUT};
-use crate::primary::health::{self, Cause, Obstacle, RestartWait, Voter};
+use crate::primary::health::{Cause, Obstacle, RestartWait};
 use crate::primary::members::BEGIN_NOW;
 use crate::protocol::{Answer, info_field};
 
@@ -62,7 +62,7 @@ pub(super) fn run(args: &PrimariesArgs) -> Exit {
     }
 }
 
-/// Returns the causes in `--accept` and in its variable. Versions without the flag reject it, but ignore the variable.
+/// Returns the causes in `--accept` and in its variable.
 fn accepted_causes(args: &PrimariesArgs) -> Result<Vec<String>, String> {
     let variable = env::var_os(ACCEPT_VARIABLE).unwrap_or_default().to_string_lossy().into_owned();
     let causes = variable.split(',').map(str::trim).filter(|cause| !cause.is_empty());
@@ -149,7 +149,6 @@ struct ListedPrimary {
     /// The address at which the primary's server currently runs, for example as reported by Sentinel. Empty if that is
     /// unknown or the same as the configured `address`.
     current_address: String,
-    is_slot: bool,
     state: String,
     /// The remaining quarantine, or zero if there is none or it is unknown.
     quarantine: Duration,
@@ -175,18 +174,6 @@ impl ListedPrimary {
         self.state == "up"
     }
 
-    /// Returns what the judgement of a restart needs.
-    fn voter(&self) -> Voter<'_> {
-        Voter {
-            name: &self.address,
-            server: if self.current_address.is_empty() { &self.address } else { &self.current_address },
-            is_slot: self.is_slot,
-            votes: self.votes(),
-            is_joining: matches!(self.state.as_str(), "quarantined" | "connecting"),
-            why_not: &self.why,
-        }
-    }
-
     /// Parses one entry of the `RPRIMARIES` reply.
     fn of(fields: &Answer) -> Option<Self> {
         let Answer::Array(fields) = fields else { return None };
@@ -208,7 +195,6 @@ impl ListedPrimary {
         (!address.is_empty() && !state.is_empty()).then_some(Self {
             current_address: Some(text(b"current_address")).filter(|current| *current != address).unwrap_or_default(),
             address,
-            is_slot: matches!(field(b"slot"), Some(Answer::Integer(_))),
             state,
             quarantine,
             why,
@@ -255,20 +241,16 @@ impl fmt::Display for Set {
 async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
     let mut proxy = Proxy::connect(proxy).await?;
     // The request may have to wait for another rehearsal.
-    let checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], 2 * REHEARSAL_TIMEOUT + STEP_TIMEOUT).await;
-    let checked = match checked {
-        Ok(Answer::Array(all)) => Some(all.iter().map(obstacle).collect::<io::Result<_>>()?),
-        // A proxy of 0.4 or older does not rehearse.
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => None,
-        other => return Err(other.err().unwrap_or_else(not_a_proxy)),
-    };
+    let checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], 2 * REHEARSAL_TIMEOUT + STEP_TIMEOUT).await?;
+    let Answer::Array(checked) = checked else { return Err(not_a_proxy()) };
+    let obstacles = checked.iter().map(obstacle).collect::<io::Result<_>>()?;
+
     let Answer::Array(primaries) = proxy.ask(&[b"RPRIMARIES"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
     let Answer::Bulk(info) = proxy.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
     let primaries: Vec<_> = primaries.iter().map(ListedPrimary::of).collect::<Option<_>>().ok_or_else(not_a_proxy)?;
     let quorum = info_field(&info, "quorum").and_then(|quorum| quorum.parse().ok()).ok_or_else(not_a_proxy)?;
     let is_new = info_field(&info, "set_wait") == Some("new_set");
-    let voters: Vec<_> = primaries.iter().map(ListedPrimary::voter).collect();
-    Ok(Set { obstacles: checked.unwrap_or_else(|| health::obstacles(&voters, quorum)), primaries, quorum, is_new })
+    Ok(Set { primaries, quorum, is_new, obstacles })
 }
 
 fn obstacle(answer: &Answer) -> io::Result<Obstacle> {

@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use redlock_proxy_client::protocol::RequestError;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
@@ -69,8 +68,7 @@ impl Proxy {
         }
     }
 
-    /// Sends a command and waits up to `time_limit` for the reply. An error reply is returned as `Err`, of the kind
-    /// `Unsupported` if the proxy [lacks an option](RequestError::lacks_option).
+    /// Sends a command and waits up to `time_limit` for the reply. An error reply is returned as `Err`.
     pub(super) async fn ask(&mut self, words: &[&[u8]], time_limit: Duration) -> io::Result<Answer> {
         encode_request(words, &mut self.0.output);
         self.answer_to(words, time_limit).await
@@ -90,9 +88,6 @@ impl Proxy {
 
     async fn answer_to(&mut self, words: &[&[u8]], time_limit: Duration) -> io::Result<Answer> {
         match within(time_limit, self.0.answer_to(words)).await? {
-            Answer::Error(error) if RequestError::Reply(printable(&error)).lacks_option() => {
-                Err(io::Error::new(io::ErrorKind::Unsupported, printable(&error)))
-            }
             Answer::Error(error) => Err(io::Error::other(printable(&error))),
             answer => Ok(answer),
         }

@@ -1,7 +1,7 @@
 //! Asks the other proxies whether they can spare a primary. One may still miss the member that was restarted last, for
 //! example because it has cached the old address.
 //!
-//! Only a proxy that objects answers. So one that is dead, frozen or older forbids no restart.
+//! Only a proxy that objects answers. So one that is dead or frozen forbids no restart.
 //!
 //! | message | meaning |
 //! |---|---|

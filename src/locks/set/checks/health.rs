@@ -189,18 +189,18 @@ impl RestartWait {
     }
 }
 
-/// The facts about a primary that [`obstacles`] needs. Proxies of every version report them.
+/// The facts about a primary that [`obstacles`] needs.
 #[derive(Clone, Copy)]
-pub struct Voter<'a> {
-    pub name: &'a str,
+struct Voter<'a> {
+    name: &'a str,
     /// The address of its current server.
-    pub server: &'a str,
+    server: &'a str,
     /// Whether it is a hash slot of a cluster.
-    pub is_slot: bool,
-    pub votes: bool,
+    is_slot: bool,
+    votes: bool,
     /// Whether it is connecting or quarantined.
-    pub is_joining: bool,
-    pub why_not: &'a dyn fmt::Display,
+    is_joining: bool,
+    why_not: &'a dyn fmt::Display,
 }
 
 impl<'a> Voter<'a> {
@@ -224,7 +224,7 @@ impl<'a> Voter<'a> {
 }
 
 /// Returns why fewer than `quorum` primaries would vote while a server or its machine restarts.
-pub fn obstacles(primaries: &[Voter<'_>], quorum: usize) -> Vec<Obstacle> {
+fn obstacles(primaries: &[Voter<'_>], quorum: usize) -> Vec<Obstacle> {
     let voters: Vec<Voter<'_>> = primaries.iter().copied().filter(|primary| primary.votes).collect();
     let few_votes = few_votes(primaries, &voters, quorum).map(|text| Cause::FewVotes.because(text));
     few_votes.or_else(|| Some(Cause::SharedHost.because(shared_host(&voters, quorum)?))).into_iter().collect()

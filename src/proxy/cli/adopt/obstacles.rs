@@ -65,7 +65,7 @@ pub(super) fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Op
             "appears to have another upstream, whose locks would move too: if it is another application's, stop its proxies \
              until this one has run `adopt clear`, or, if it is on another server, give it its own `key_prefix`. Repeat this if the upstream has just failed over"
         }
-        "unchecked" => "has not answered the check: upgrade it if it is of 0.7, wait 40 s if it has stopped",
+        "unchecked" => "has not answered the check: repeat this, or wait 40 s if it has stopped",
         _ => {
             "has seen lock code that adoption refuses, such as on two keys: apply the remedy in its log and restart it"
         }

@@ -164,13 +164,7 @@ async fn spread(proxies: &mut Proxies, pattern: &str, accepted: &[String]) -> io
 
 async fn change_on_primaries(proxies: &Proxies, pattern: &str, action: &[u8]) -> io::Result<()> {
     let mut proxy = Proxy::connect(proxies.current()).await?;
-    match proxy.ask(&[b"RLOCKS", b"ADOPTION", pattern.as_bytes(), action], TIMEOUT).await {
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-            log("this proxy is of 0.7, and changes only the upstream: if there is a newer one, repeat this through it");
-            Ok(())
-        }
-        changed => changed.map(drop),
-    }
+    proxy.ask(&[b"RLOCKS", b"ADOPTION", pattern.as_bytes(), action], TIMEOUT).await.map(drop)
 }
 
 pub(super) async fn clear(proxies: &mut Proxies, SwitchArgs { pattern, yes, .. }: &SwitchArgs) -> io::Result<Exit> {
@@ -196,6 +190,6 @@ fn show_proxies(report: &Answer) -> io::Result<Vec<String>> {
     let setting = |proxy: &Fields<'_>| proxy.bytes("setting").map_or("-".to_owned(), |name| printable(name));
     let lines: Vec<_> = proxies.iter().map(|proxy| [proxy.text("name"), setting(proxy)]).collect();
     print(&table(["PROXY", "HAS THE PATTERN IN"], &lines));
-    print("Proxies of 0.6 or older, and those that may not publish on the primaries, are not seen.\n\n");
+    print("Proxies that may not publish on the primaries are not seen.\n\n");
     Ok(proxies.iter().map(|proxy| proxy.text("setting")).collect())
 }

@@ -4,7 +4,6 @@ fn set(states: &[&str], quorum: usize) -> Set {
     let primary = |(index, state): (usize, &&str)| ListedPrimary {
         address: format!("10.0.0.{}:6379", index + 1),
         current_address: String::new(),
-        is_slot: false,
         state: (*state).to_owned(),
         quarantine: Duration::from_millis(if *state == "quarantined" { 41_200 } else { 0 }),
         why: if *state == "up" { String::new() } else { "restarted".to_owned() },

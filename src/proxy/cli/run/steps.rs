@@ -174,7 +174,6 @@ async fn send_within<'a>(
         match client.send(command(Some(within)), RUN_STEP_TIMEOUT).await {
             // A reclaim counts only within the previous validity.
             Ok(answer) => return Ok(Some(answer).filter(|_| now() < until)),
-            Err(error) if error.lacks_option() => return Ok(None),
             Err(error) => match client.fail_over(&error, until.since(now()).min(RUN_STEP_TIMEOUT / 2)).await {
                 Err(Error::Unavailable(_)) => return Ok(None),
                 other => other?,

@@ -392,8 +392,8 @@ impl Switches {
         for (pattern, _) in self.patterns.iter().filter(|(_, pending)| pending.is_set.load(Ordering::Relaxed)) {
             tracing::warn!(
                 pattern = shown(pattern),
-                "a pending pattern is already switched: if that is another application's switch, or one that 0.7's \
-                 `adopt clear` has left, a lock can have two holders until all clients use the proxies"
+                "a pending pattern is already switched: if that is another application's switch, or one from an \
+                 earlier move, a lock can have two holders until all clients use the proxies"
             );
         }
     }
