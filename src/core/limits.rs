@@ -64,8 +64,8 @@ pub const SEAL_PATIENCE: Duration = Duration::from_secs(1);
 pub const SEAL_WAIT: Duration = SEAL_INTERVAL_MAX.saturating_add(Duration::from_millis(500));
 /// How often the marker of a grace period is renewed. It expires after at least 10 s.
 pub const GRACE_RENEWAL: Duration = Duration::from_secs(2);
-/// How long to wait before marking a primary without a marker as having lost data, in a set created by a proxy version
-/// that stored no membership record. During that time another proxy may still be writing the marker.
+/// How long to wait before marking a primary without a marker as having lost data, in a set that has no
+/// membership record yet. During that time another proxy may still be writing the marker.
 pub const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed write of the marker.
 pub const MARKING_RETRY_DELAY: Duration = Duration::from_secs(1);

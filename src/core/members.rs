@@ -45,7 +45,7 @@ mod seal;
 mod failover;
 mod grace;
 mod incarnations;
-mod legacy;
+mod unrecorded;
 mod location;
 mod marker;
 mod peer;

@@ -15,8 +15,8 @@
 //! The value is updated by compare-and-set, so the acceptor's rules are here and not in a script.
 //!
 //! Generations restart at 1 when a set is founded again, so a promise must not outlive its founding. It is deleted when
-//! a primary without a marker is marked. Older versions left it behind, so it is also [checked](Promise::within)
-//! whenever it is read.
+//! a primary without a marker is marked. A stored one may be older than that, so it is also
+//! [checked](Promise::within) whenever it is read.
 
 use alloc::format;
 use alloc::vec;

@@ -62,7 +62,7 @@ pub fn duty(name: &Name, memory: Memory, held: Option<&Members>, newest: Newest<
     let only_if = |may: bool, duty| if may { duty } else { Duty::Nothing };
     let Some(held) = held else {
         return match memory {
-            // It was marked sound by a proxy that predates membership records.
+            // It was marked sound before the set had a membership record.
             Memory::Sound if is_first => only_if(support != Support::NoVoter, Duty::Join),
             Memory::Forgot if is_first => only_if(is_witnessed, Duty::Join),
             _ => only_if(is_witnessed, Duty::Quarantine),

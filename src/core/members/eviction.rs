@@ -2,7 +2,7 @@
 //!
 //! A connection compares the server's `evicted_keys` with the value from its handshake: after every batch if the server
 //! can evict, and otherwise with each probe. Proxies that connect later must learn of the loss too. On a cluster the
-//! count is part of the run id. Elsewhere older proxies would not accept that, so the marker is made to look like one
+//! count is part of the run id. Elsewhere the stored run id is the server's own, so the marker is made to look like one
 //! from before a restart.
 //!
 //! A server may evict the stored count too. So a proxy that watches evictions [tags](Evictions::watched) the epochs

@@ -1,7 +1,7 @@
 //! The marker: a key without an expiry by which proxies detect that a primary has lost data. No I/O.
 //!
-//! The format is `1 <set> <N> <max_ttl_ms> <run> <epoch> <state>`. The version is 2 once the membership has changed, so
-//! that proxies that predate the membership record (`members`) cannot parse it, and do not count the primary.
+//! The format is `1 <set> <N> <max_ttl_ms> <run> <epoch> <state>`. The version is 2 once the membership has changed: the
+//! primary then does not vote without its membership record (`members`).
 //!
 //! A primary that loses its data loses the marker too. One restored from an old snapshot has a marker whose run id
 //! differs from the server's. Each loss gets a new epoch, so a proxy also notices a loss that another proxy has already
@@ -47,8 +47,7 @@ pub struct Marker {
     pub run: Arc<str>,
     pub epoch: Epoch,
     pub state: MarkerState,
-    /// Whether a primary in the state `Forgot` is in its grace period. The state is then written as `grace`, which
-    /// proxies up to 0.4 cannot parse, so they leave the primary alone.
+    /// Whether a primary in the state `Forgot` is in its grace period. The state is then written as `grace`.
     pub is_in_grace: bool,
     /// Whether the set's membership has ever changed, so that a proxy must read the membership record instead of
     /// relying on its configured list of primaries.

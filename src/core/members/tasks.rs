@@ -162,7 +162,7 @@ impl Membership {
                 Some((forgot, now))
             }
 
-            // A raise needs a new epoch: versions 0.1 and 0.2 take a marker's maximum ttl into account only with one.
+            // A raise takes a new epoch, like every other change of a sound marker.
             (Standing::Sound(_), Some(marker)) if marker.max_ttl < self.rules.max_ttl && self.is_raising() => {
                 Some((Marker { max_ttl: self.rules.max_ttl, epoch: forgot.epoch, ..marker.clone() }, now))
             }

@@ -707,10 +707,7 @@ fn at_once_set_votes_when_all_primaries_are_reachable() {
     let _ = world.admit(2);
     world.live(1);
     assert_eq!((&*world.standings(), world.record(1), world.known.quarantines()), ("vvv", "1 1 a =b c", 0));
-    assert!(
-        !world.marker(0).needs_record && !world.known.is_beginning(node(0)),
-        "older proxies can keep using the set"
-    );
+    assert!(!world.marker(0).needs_record && !world.known.is_beginning(node(0)), "the markers keep their version");
     // A later data loss leads to a quarantine, even on the proxy that founded the set.
     world.flush(0);
     world.live(1);

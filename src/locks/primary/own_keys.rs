@@ -114,7 +114,7 @@ impl OwnKeys {
     /// that many `arguments`.
     ///
     /// A cluster of one shard refuses declared keys from different slots, but lets a script reach every key that it
-    /// stores. There the keys are passed as arguments, so that their names can stay as earlier versions wrote them.
+    /// stores. There the keys are passed as arguments, so that their names are the same as on a standalone server.
     pub(crate) fn encode_eval(&self, script: &Script, keys: usize, arguments: usize, out: &mut BytesMut) {
         let is_cross_slot = self.is_cross_slot.load(Ordering::Relaxed);
         write_header(b'*', (3 + usize::from(is_cross_slot) + keys + arguments) as u64, out);

@@ -18,5 +18,5 @@ fn main() {
     // Two lists that share only a minority are indistinguishable from a set whose majority has lost all its data.
     let lists = ["abc", "cba"];
     let beginning = Bootstrap { lists, marked: "abc", may_be_unreachable: true, rules: BootstrapRules::Protocol };
-    println!("a legacy set with unreachable primaries: {}", explore(beginning));
+    println!("a set without records, with unreachable primaries: {}", explore(beginning));
 }

@@ -5,8 +5,8 @@
 //! - [`choice`]: concurrent operators agree on one change.
 //! - [`change`]: there is never a second holder while a chosen change reaches the members one by one and locks are
 //!   granted and expire.
-//! - [`beginning`]: proxies with different lists never start two sets, whether the primaries are new or form a legacy
-//!   set that predates membership records.
+//! - [`beginning`]: proxies with different lists never start two sets, whether the primaries are new or form a set
+//!   without membership records.
 //! - [`failover`]: there is never a second holder while replaced servers keep running.
 //!
 //! In the first three, all decisions are made by the production code in `redlock_locks::primary::members`.
@@ -16,7 +16,7 @@
 //!
 //! # What the search has shown
 //!
-//! - While a legacy set gets its first record, all proxies must have the same list or reach the same primaries. Two
+//! - While a marked set gets its first record, all proxies must have the same list or reach the same primaries. Two
 //!   proxies with different lists that each reach a different half start two sets (`Bootstrap` with
 //!   `lists: ["abc", "abd"], marked: "abc", may_be_unreachable: true`).
 //! - That a member once stored the new record proves nothing if it has lost its data since. `a` and `c` continue under

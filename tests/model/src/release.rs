@@ -5,7 +5,7 @@
 //! it. Each write reaches each member at any time, repeatedly or never.
 //!
 //! Any number of rescues run. They neither wait for releases nor look for tombstones: only the claim script stops them.
-//! That covers proxies of 0.8.0, and newer ones whose first read is outdated.
+//! That covers proxies whose first read is outdated.
 //!
 //! # What the search has shown
 //!
@@ -54,7 +54,7 @@ pub enum ReleaseRules {
     WrittenAfterReply,
     /// Tombstones are collected once a quorum has confirmed the delete.
     DroppedAfterQuorum,
-    /// A refill copies no tombstone, as in 0.8.0.
+    /// A refill copies no tombstone.
     NotCopied,
     /// Tombstones expire with the released record, although a failed renewal has prolonged another.
     ExpiresEarly,
@@ -70,8 +70,8 @@ pub enum ReleaseRules {
     RetriedAfterExpiry,
     /// A member's vote counts even after it has lost its data and has been refilled.
     VotesOutliveRefill,
-    /// Every proxy deletes as 0.8.0 does: any record of the grant, and without a lasting tombstone.
-    OlderProxies,
+    /// Every proxy deletes any record of the grant, and leaves no lasting tombstone.
+    PlainDeletes,
 }
 
 /// Something that happens at most once, at any time.
@@ -418,7 +418,7 @@ impl Release {
         };
         let is_deleted = match state.members[at].record {
             None => true,
-            _ if matches!(self.rules, ReleaseRules::NoVersionGuard | ReleaseRules::OlderProxies) => true,
+            _ if matches!(self.rules, ReleaseRules::NoVersionGuard | ReleaseRules::PlainDeletes) => true,
             _ if state.phase >= Phase::Answered => true,
             // It may stand for a re-entry that has defeated this release.
             Some(BLOCKER) => self.rules == ReleaseRules::DeletesBlockersEarly,
@@ -428,11 +428,11 @@ impl Release {
     }
 
     fn erase(&self, member: &mut Member) {
-        use ReleaseRules::{NoTombstone, OlderProxies, WrittenAfterReply};
+        use ReleaseRules::{NoTombstone, PlainDeletes, WrittenAfterReply};
 
         member.record = None;
         member.votes.delete = true;
-        if !matches!(self.rules, NoTombstone | WrittenAfterReply | OlderProxies) {
+        if !matches!(self.rules, NoTombstone | WrittenAfterReply | PlainDeletes) {
             member.guard = Guard::Tombstone;
         }
     }

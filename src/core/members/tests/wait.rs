@@ -172,7 +172,7 @@ fn max_ttl_is_raised_once_every_member_is_connected() {
     let epochs = [0, 1, 2].map(|index| world.marker(index).epoch);
     world.live(1);
     assert_eq!((&*world.standings(), world.known.quarantines()), ("vvv", 0));
-    assert!((0..3).all(|index| world.marker(index).epoch != epochs[index]), "older versions must notice the raise");
+    assert!((0..3).all(|index| world.marker(index).epoch != epochs[index]), "a raise takes a new epoch");
     assert_eq!((world.known.max_ttl_limit(), world.stored_max_ttls()), (ttl(300), vec![ttl(300); 3]));
 
     // Longer locks may still be held, so a lower value shortens no quarantine.

@@ -45,7 +45,7 @@ pub(super) struct AgeQueries {
 pub(super) enum Subject {
     /// A record's version, which its writer knows.
     Version,
-    /// Its grant to the present holder, which the proxies that took or renewed it know, unless they are of 0.8.0.
+    /// Its grant to the present holder, which the proxies that took or renewed it know.
     Grant,
 }
 

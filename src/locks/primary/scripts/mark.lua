@@ -25,7 +25,7 @@ if expected_marker == '' then
 end
 local carried = seal and seals.carried(redis.call('get', seal) or '', expected_marker, new_marker)
 if carried then redis.call('set', seal, carried) end
--- The marker of a grace period expires unless it is renewed, in case only proxies that cannot read it are left.
+-- The marker of a grace period is a lease, which every proxy renews. Its copy outlasts it.
 local max_ttl = markers.max_ttl_in_grace(new_marker)
 if max_ttl then
   redis.call('pexpire', marker, math.max(10000, math.floor(max_ttl / 6)))

@@ -9,8 +9,7 @@
 //! none. Another watches which primaries have the next record, and admits the newcomer as early as the rules allow.
 //!
 //! A vote counts for an attempt if its proxy could have read the attempt's generation together with the primary's
-//! current marker. This includes a proxy that has learned nothing since the start. Legacy proxies, which do not know
-//! membership records, check only the marker's version.
+//! current marker. This includes a proxy that has learned nothing since the start.
 //!
 //! Time passes in ticks. A record lives for [`TTL`] ticks from its `SET`, its holder relies on it for as long from the
 //! first request, and a primary that has lost its data is quarantined for as long. Clocks do not drift here; the main
@@ -52,9 +51,6 @@ pub enum ChangeRules {
     /// Deliberate bug: the marker keeps its value when a primary's membership record changes, so a proxy that uses the
     /// old membership does not notice.
     EpochKept,
-    /// Deliberate bug: the marker keeps its old format after a membership change, so proxies that predate membership
-    /// records keep granting locks.
-    VersionKept,
     /// Deliberate bug: a vote counts regardless of which membership record its primary stores.
     RecordIgnored,
     /// Deliberate bug: the next membership change starts as soon as a majority stores the previous one, with no waiting
@@ -76,8 +72,6 @@ pub struct Changing {
     pub generations: Vec<Members>,
     /// Selects the real protocol or one deliberate bug.
     pub rules: ChangeRules,
-    /// Whether the first client uses a legacy proxy, which does not know membership records.
-    pub legacy_proxy: bool,
     /// Whether a grant may be extended once.
     pub extension: bool,
     /// How many times in one modelled history a primary may lose its data.
@@ -182,7 +176,7 @@ impl Changing {
         names.sort_unstable();
         names.dedup();
         assert!(names.len() <= PRIMARIES, "too many primaries");
-        Self { generations, rules, legacy_proxy: false, extension: false, losses: 0, loss_first: false, names }
+        Self { generations, rules, extension: false, losses: 0, loss_first: false, names }
     }
 
     /// Returns the number of primaries that store the membership record of `generation` and are not quarantined.
@@ -254,11 +248,8 @@ impl Changing {
     /// Returns whether the primary's vote counts for the client's attempt. The primary must be out of quarantine, and
     /// belong to the version of the membership that the attempt uses. The primary's marker must not have changed since
     /// it stored that version.
-    fn counts(&self, client: usize, attempt: Attempt, index: usize, primary: Primary) -> bool {
+    fn counts(&self, attempt: Attempt, index: usize, primary: Primary) -> bool {
         let is_sound = primary.quarantine == Some(0) && self.is_member(index, attempt.under);
-        if self.legacy_proxy && client == 0 {
-            return is_sound && (primary.stored <= 1 || self.rules == ChangeRules::VersionKept);
-        }
         let readable = match self.rules {
             ChangeRules::RecordIgnored => u8::MAX,
             _ => primary.readable,
@@ -291,7 +282,7 @@ impl Changing {
             return;
         }
         primary.lock = Some((own, TTL));
-        if self.counts(client, *attempt, index, *primary) {
+        if self.counts(*attempt, index, *primary) {
             attempt.votes |= 1 << index;
         }
         let quorum = self.members(attempt.under).quorum();
@@ -347,8 +338,7 @@ impl Model for Changing {
             if attempt.under > 0 {
                 actions.extend(indexes.clone().map(|index| Event::Run { client, at: self.at(index) }));
             } else if !attempt.granted || (self.extension && !attempt.extended && attempt.certain > 0) {
-                let generations = if self.legacy_proxy && client == 0 { 1 } else { state.chosen };
-                actions.extend((1..=generations).map(|under| Event::Begin { client, under }));
+                actions.extend((1..=state.chosen).map(|under| Event::Begin { client, under }));
             }
         }
         actions.push(Event::Tick);

@@ -14,7 +14,7 @@ fn two_lists_that_share_a_primary_begin_one_set() {
 }
 
 #[test]
-fn legacy_set_continues_as_one_set() {
+fn a_set_without_records_continues_as_one_set() {
     holds("from before", &explore(Bootstrap { lists: ["abc", "abd"], marked: "abc", ..STORY }));
 }
 

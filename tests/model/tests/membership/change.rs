@@ -94,14 +94,3 @@ fn keeping_the_epoch_breaks_exclusion() {
 fn ignoring_the_record_breaks_exclusion() {
     breaks(ONE_HOLDER, "record ignored", &explore(Changing::new(&REPLACED, ChangeRules::RecordIgnored)));
 }
-
-#[test]
-fn legacy_proxy_must_reject_markers_after_a_change() {
-    let changing = |rules| {
-        let mut changing = Changing::new(&REPLACED, rules);
-        changing.legacy_proxy = true;
-        changing
-    };
-    holds("former proxy", &explore(changing(ChangeRules::Protocol)));
-    breaks(ONE_HOLDER, "version kept", &explore(changing(ChangeRules::VersionKept)));
-}

@@ -56,12 +56,12 @@ fn a_lost_release_and_a_refill_or_change_can_prevent_renewal() {
 }
 
 #[test]
-fn a_refill_without_tombstones_breaks_what_older_proxies_break_alone() {
+fn a_refill_without_tombstones_breaks_what_plain_deletes_break() {
     for checked in [&[ONE_HOLDER], &[STAYS_RELEASED], &[RENEWABLE]] {
         for event in [Refill, Replacement] {
             breaks(checked, ReleaseRules::NotCopied, Some(event));
         }
-        breaks(checked, ReleaseRules::OlderProxies, None);
+        breaks(checked, ReleaseRules::PlainDeletes, None);
     }
 }
 

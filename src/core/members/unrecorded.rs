@@ -1,8 +1,7 @@
-//! The rules that exist only for proxies of 0.3 or older. `redlock_locks` has a counterpart that finds out whether any is
-//! connected.
+//! Opens a set whose primaries have markers, but no membership record, and gives it its first record.
 //!
-//! Those of 0.1 store no membership record. So a set that they have begun has none, and they may mark a server that has a
-//! copy of another's.
+//! Markers are the older of the two stored formats. In such a set, a sound marker may also be on a server that has a copy
+//! of another member's record.
 
 use super::Membership;
 use super::peer::KnownPrimary;
@@ -10,12 +9,12 @@ use crate::limits::RECHECK_DELAY;
 use crate::lock::Moment;
 
 impl Membership {
-    /// Whether proxies of 0.1 have begun the set.
+    /// Whether the set was begun without a membership record.
     pub(super) fn predates_records(&self) -> bool {
         self.peers.iter().filter(|peer| peer.is_unrecorded_voter()).count() > self.peers.len() / 2
     }
 
-    /// Whether a voter of such a set gets the first record. They may have begun the set concurrently with a proposal.
+    /// Whether a voter of such a set gets the first record. The set may have been begun concurrently with a proposal.
     pub(super) fn joins_without_quarantine(&self, peer: &KnownPrimary) -> bool {
         let is_due = || match self.newest() {
             None => self.gets_first_record(peer, KnownPrimary::is_unrecorded_voter),
@@ -53,7 +52,7 @@ impl Membership {
     }
 
     /// Returns when to mark a loss if too few sound primaries remain to write the first record. The primary then
-    /// rejoins through a plain quarantine, as it did in that version.
+    /// rejoins through a plain quarantine.
     pub(super) fn unrecorded_loss_due(&self, peer: &KnownPrimary) -> Option<Moment> {
         let is_whole =
             !self.is_new() && !self.predates_records() && self.peers.iter().all(KnownPrimary::is_reachable_and_read);
@@ -62,7 +61,7 @@ impl Membership {
 }
 
 impl KnownPrimary {
-    /// Proxies of 0.1 count the votes of such a primary.
+    /// Whether it has a marker that lets it vote, but no membership record.
     pub(super) fn is_unrecorded_voter(&self) -> bool {
         self.record().is_some_and(|kept| kept.parsed.is_none()) && self.standing.is_voter()
     }
