@@ -35,7 +35,7 @@ mod time;
 mod watch;
 
 pub use self::acquire::{AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Holder, TakeOverVote};
-pub use self::adopted_record::{AdoptedRecord, FORMAT, GRANT_DIGITS, KEY_BLOCKER, Revision, STATE_DIGITS};
+pub use self::adopted_record::{AdoptedRecord, FORMAT, KEY_BLOCKER, Revision, STATE_DIGITS};
 pub use self::arrival::{Arrival, ArrivalClock};
 pub use self::bounds::SafetyBounds;
 pub use self::deadlines::{Deadlines, Outlook};

@@ -22,13 +22,7 @@ pub mod session;
 pub mod telemetry;
 
 pub use redlock_locks::net::{files, tls};
-pub use redlock_locks::{backoff, clock, coordinator, counters, entropy, latency, net, protocol};
-
-/// The state machines of locks, on the proxy's side and on the client's.
-pub mod lock {
-    pub use redlock_locks::lock::*;
-    pub use redlock_proxy_client::protocol::{Holding, HoldingStep, JobStep, JobTimes, Rotation, StopCause};
-}
+pub use redlock_locks::{backoff, clock, coordinator, counters, entropy, latency, lock, net, protocol};
 
 /// The primaries, each alone and as a set.
 pub mod primary {

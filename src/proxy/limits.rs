@@ -8,9 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use redlock_locks::limits::*;
-pub use redlock_proxy_client::protocol::{
-    FIRST_BACKOFF as RUN_RETRY_FIRST, MARGIN as RUN_MARGIN, MIN_TTL as RUN_MIN_TTL,
-};
+pub use redlock_proxy_client::protocol::MIN_TTL as RUN_MIN_TTL;
 
 /// Maximum number of locks taken by `SETNX`, and still without an expiry, that the proxy tracks in order to report
 /// those that end without a release. Further ones are counted in the statistics when they are taken, but not when they

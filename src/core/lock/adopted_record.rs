@@ -36,7 +36,7 @@ const BALLOT_DIGITS: usize = 7;
 pub const STATE_DIGITS: usize = FORMAT.len() + 3 * BALLOT_DIGITS;
 
 /// Number of random hex digits in a record that identify one acquisition of the lock.
-pub const GRANT_DIGITS: usize = TOKEN_HEX_DIGITS - STATE_DIGITS;
+pub(super) const GRANT_DIGITS: usize = TOKEN_HEX_DIGITS - STATE_DIGITS;
 
 /// The value of a record's version field that marks the lock as released. Every Paxos ballot is lower.
 const RELEASED: u32 = (1 << (4 * BALLOT_DIGITS)) - 1;
