@@ -139,12 +139,9 @@ fuzz: ## each fuzz target for SECONDS=5; ONLY=name selects some (6 min cold)
 	scripts/fuzz $(SECONDS) $(ONLY)
 
 .PHONY: upgrade
-upgrade: ## the upgrade tests against each earlier release, built from its commit (8 min cold); FORMER=0.2.0 selects one
+upgrade: ## the upgrade tests against the previous release, built from its commit (8 min cold)
 	@scripts/tools redis valkey
-	for release in $(or $(FORMER),0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0 0.7.0 0.8.0); do \
-	  former=$$(scripts/former $$release) && \
-	  $(test_environment) REDLOCK_FORMER=$$former $(optimized) --test suite -- upgrade || exit 1; \
-	done
+	former=$$(scripts/former) && $(test_environment) REDLOCK_FORMER=$$former $(optimized) --test suite -- upgrade
 
 # That suite includes the long tests, which need the optimized binary of `test-long`.
 .PHONY: compatibility

@@ -5,16 +5,15 @@ mod order;
 mod progress;
 mod races;
 
-use std::path::PathBuf;
 use std::process::Stdio;
 
 use support::sites::{RoundTrips, Sites};
-use support::{ByteClient, Fleet, Kind, Proxy, TIMEOUT, Value, eventually, run_program};
+use support::{ByteClient, Fleet, Kind, Proxy, TIMEOUT, Value, eventually};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::common::{LONGEST_TTL, PROXY, former};
+use crate::common::{LONGEST_TTL, PROXY};
 
 const ROUND_TRIP_MS: u64 = 60;
 
@@ -35,12 +34,6 @@ async fn sites(proxies: usize) -> Sites {
 /// Starts three primaries without delays, and no proxy.
 async fn one_site() -> Sites {
     Sites::new(Fleet::start(Kind::any(), 3).await, &RoundTrips::uniform(0))
-}
-
-/// Returns the earlier release's binary, or the current one instead of 0.1, which has no shared locks.
-async fn recent_release() -> PathBuf {
-    let version = run_program(&former().display().to_string(), &["--version"], &[]).await.stdout;
-    if version.starts_with(b"redlock-proxy 0.1.") { PROXY.into() } else { former() }
 }
 
 fn words(form: &str, key: &str) -> Vec<String> {

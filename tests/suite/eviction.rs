@@ -182,7 +182,7 @@ async fn at_once_applies_to_an_unused_server_that_spares_markers() {
 }
 
 #[tokio::test]
-async fn an_older_proxy_sees_a_recorded_eviction() {
+async fn a_recorded_eviction_is_seen_during_an_upgrade() {
     let fleet = volatile_cache().await;
     let options = patient(fleet.addresses()).set("key_prefix", "locks:");
     let proxy = start(options.clone()).await;
@@ -202,7 +202,7 @@ async fn evictions_before_the_upgrade_and_a_reset_of_their_count_are_no_loss() {
     let fleet = caches().await;
     tokio::join!(overflow(&fleet[0]), overflow(&fleet[1]), overflow(&fleet[2]));
     let options = patient(fleet.addresses()).set("key_prefix", "locks:").set("max_ttl_ms", 3_600_000);
-    // It leaves the keys that 0.4 does.
+    // It stores no count of evictions.
     drop(start(options.clone().set("evictions", "ignore")).await);
     let proxy = start(options.clone().set("probe_interval_ms", 100)).await;
     let lock = granted(&proxy.command(&["RLOCK", "job", LONGEST_TTL]).await);

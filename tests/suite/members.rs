@@ -29,11 +29,7 @@ fn options(fleet: &Fleet, indexes: &[usize]) -> ProxyOptions {
 /// Returns options for a proxy with the primaries at these addresses. Shortens `members_memory_ms`, the time for which
 /// a membership change must wait, to three seconds.
 fn options_at(addresses: impl IntoIterator<Item = String>) -> ProxyOptions {
-    options_of_any_version(addresses).set("members_memory_ms", 3_000)
-}
-
-fn options_of_any_version(addresses: impl IntoIterator<Item = String>) -> ProxyOptions {
-    patient(addresses).set("max_ttl_ms", LONGEST).set("probe_interval_ms", 100)
+    patient(addresses).set("max_ttl_ms", LONGEST).set("probe_interval_ms", 100).set("members_memory_ms", 3_000)
 }
 
 async fn proxy(fleet: &Fleet, indexes: &[usize]) -> Proxy {

@@ -1,10 +1,9 @@
 //! Adopted locks while servers fail.
 
 use support::{Feature, Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
-use tokio::process::Command;
 
 use super::{Front, RELEASE, adopting, digest, lock, release, take, with_long_locks};
-use crate::common::{PROXY, former, no_primary_holds, patient, settled, start, voters};
+use crate::common::{PROXY, former, no_primary_holds, settled, start, voters};
 
 async fn own(kind: Kind) -> (Fleet, Server, Proxy) {
     let (fleet, upstream) = (Fleet::start(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
@@ -215,17 +214,12 @@ async fn a_watch_sees_a_lock_that_has_expired_since() {
     assert_eq!(watcher.call(&["EXEC"]).await, Value::NullArray);
 }
 
-/// Adopted locks must exclude each other across proxies of the current and an earlier release. Release 0.1.0 cannot
-/// serve such locks, but they must still block its `RLOCK` on the same key.
 #[tokio::test]
 async fn adopted_locks_pass_between_the_proxies_of_an_upgrade() {
     let Front { primaries, upstream, proxy } = Front::start(Kind::any()).await;
-    let check = Command::new(former()).args(["check", "--primary", "localhost:1"]).output().await.expect("it starts");
-    let adopts = String::from_utf8_lossy(&check.stdout).contains("adopt");
-    let options = if adopts { adopting(primaries.addresses(), &upstream) } else { patient(primaries.addresses()) };
-    let older = Proxy::start(former(), options).await;
+    let older = Proxy::start(former(), adopting(primaries.addresses(), &upstream)).await;
     voters(&older, 3).await;
-    let proxies = [&proxy, if adopts { &older } else { &proxy }];
+    let proxies = [&proxy, &older];
     // Each bit chooses the proxy of one step.
     for choice in 0..32 {
         let ([taker, reader, renewer, again, releaser], key) =

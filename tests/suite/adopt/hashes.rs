@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use support::{ByteClient, Feature, Fleet, Kind, LockState, Proxy, Random, Value, eventually, unique_key};
-use tokio::process::Command;
 
 use super::{Front, adopting, lock, take, with_drawn_settings, with_long_locks};
 use crate::common::{former, from_environment, patient, settled, start, timed, voters};
@@ -172,25 +171,20 @@ async fn a_relayed_hash_lock_is_reported_but_a_counter_is_not() {
     assert_eq!(proxy.counter("unadopted_locks").await, 1);
 }
 
-/// An earlier release sees a string lock. Those from 0.4.0 on refill the record with its ballots.
 #[tokio::test]
 async fn a_hash_lock_is_respected_and_refilled_during_an_upgrade() {
     let ((mut fleet, upstream, mut proxy), key) = (with_long_locks(Kind::any()).await, lock());
     assert!(enter(&proxy, &key, "me").await.is_null() && enter(&proxy, &key, "me").await.is_null());
     settled(&proxy).await;
     proxy.kill();
-    let version = Command::new(former()).arg("--version").output().await.expect("it starts").stdout;
-    let is_recent = !["0.1.", "0.2.", "0.3."].iter().any(|old| String::from_utf8_lossy(&version).contains(old));
-    let options = if is_recent { adopting(fleet.addresses(), &upstream) } else { patient(fleet.addresses()) };
+    let options = adopting(fleet.addresses(), &upstream);
     let older = Proxy::start(former(), options.set("max_ttl_ms", 86_400_000)).await;
     voters(&older, 3).await;
-    if is_recent {
-        fleet[0].flushall().await;
-        eventually(async || older.counter("refills").await == 1, "the refill to end").await;
-        voters(&older, 3).await;
-        assert_eq!(fleet[0].get(&key).await, fleet[1].get(&key).await);
-        assert!(take(&older, &key, "you").await.is_null() && !enter(&older, &key, "you").await.is_null());
-    }
+    fleet[0].flushall().await;
+    eventually(async || older.counter("refills").await == 1, "the refill to end").await;
+    voters(&older, 3).await;
+    assert_eq!(fleet[0].get(&key).await, fleet[1].get(&key).await);
+    assert!(take(&older, &key, "you").await.is_null() && !enter(&older, &key, "you").await.is_null());
     assert!(older.command(&["RLOCK", &key, "50000"]).await.is_null());
     proxy.restart().await;
     voters(&proxy, 3).await;

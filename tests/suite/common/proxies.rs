@@ -8,11 +8,11 @@ use support::{ByteClient, Proxy, ProxyOptions, Value, eventually};
 /// Path of the binary under test.
 pub(crate) const PROXY: &str = env!("CARGO_BIN_EXE_redlock-proxy");
 
-/// Environment variable with the path of an earlier release's binary, for mixed-version tests. `make upgrade` sets it.
+/// Environment variable with the path of the previous release's binary, for mixed-version tests. `make upgrade` sets it.
 /// If it is unset, the current binary is used instead.
 const FORMER: &str = "REDLOCK_FORMER";
 
-/// Returns the path of the earlier release's binary.
+/// Returns the path of the previous release's binary.
 pub(crate) fn former() -> PathBuf {
     std::env::var_os(FORMER).map_or_else(|| PROXY.into(), PathBuf::from)
 }

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use support::{Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, Value, eventually, run_program, unique_key};
 use tokio::time::{sleep, timeout};
 
-use super::{Contender, FENCED, PERMIT, PLAIN, SEVERAL, SHARED, one_site, recent_release, sites, words};
-use crate::common::{LONGEST_TTL, PROXY, relays, start, take};
+use super::{Contender, FENCED, PERMIT, PLAIN, SEVERAL, SHARED, one_site, sites, words};
+use crate::common::{LONGEST_TTL, PROXY, former, relays, start, take};
 
 /// Returns whether a waiter gets a lock that three workers at another proxy keep busy.
 async fn gets_a_turn((busy, stream): (&Proxy, &str), (other, form): (&Proxy, &str)) -> bool {
@@ -53,7 +53,7 @@ async fn assert_no_waiter_starves(proxies: &[Proxy]) {
 #[tokio::test]
 async fn no_waiter_starves_during_an_upgrade() {
     let mut sites = one_site().await;
-    sites.add_proxies(recent_release().await, 1, |options| options).await;
+    sites.add_proxies(former(), 1, |options| options).await;
     sites.add_proxies(PROXY, 1, |options| options).await;
     assert_no_waiter_starves(&sites.proxies).await;
 }

@@ -3,7 +3,7 @@
 use support::{Fleet, Kind, Proxy, eventually, unique_key};
 
 use super::load::Load;
-use super::{LONGEST, apply, options, options_of_any_version, primaries, proxy, states};
+use super::{LONGEST, apply, options, primaries, proxy, states};
 use crate::common::{PROXY, admin_address, former, get_until, granted, patient, start, voters};
 
 #[tokio::test]
@@ -54,7 +54,7 @@ async fn three_primaries_become_five_and_three_again() {
 async fn max_ttl_ms_is_raised_while_the_proxies_run() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let others = start(options(&fleet, &[0, 1, 2])).await;
-    let older = Proxy::start(former(), options_of_any_version(fleet.addresses())).await;
+    let older = Proxy::start(former(), options(&fleet, &[0, 1, 2])).await;
     voters(&older, 3).await;
     let load = Load::start(&[&others]).await;
     let plain = || patient(fleet.addresses());

@@ -27,7 +27,7 @@ async fn founding_deletes_earlier_promises() {
 }
 
 #[tokio::test]
-async fn apply_ignores_promises_that_an_older_version_left() {
+async fn apply_ignores_promises_from_an_earlier_founding() {
     let with_stale_promise = async |generation| {
         let fleet = Fleet::start(Kind::any(), 4).await;
         drop(proxy(&fleet, &[0, 1, 2]).await);

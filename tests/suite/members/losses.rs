@@ -82,7 +82,7 @@ async fn one_of_two_conflicting_changes_yields() {
 async fn a_set_without_records_outlives_a_lost_majority() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     begun(&fleet, &[0, 1, 2]).await;
-    // Release 0.1.0 writes the same marker, but no membership record.
+    // A stored set may have markers, but no membership record.
     fleet[0].del(RECORD).await;
     fleet[1].flushall().await;
     fleet[2].flushall().await;

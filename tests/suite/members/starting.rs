@@ -63,7 +63,7 @@ async fn a_new_set_names_the_command_that_ends_its_wait() {
 }
 
 #[tokio::test]
-async fn the_wait_of_a_set_that_an_older_version_began_ends() {
+async fn the_wait_of_a_new_set_ends_during_an_upgrade() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let first = Proxy::start(former(), waiting(&fleet)).await;
     eventually(async || fleet.holding("redlock-proxy:marker").await == 3, "the markers").await;

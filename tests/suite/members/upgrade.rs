@@ -1,14 +1,13 @@
 //! The primaries change while a fleet of proxies is upgraded.
 
-use std::path::Path;
 use std::process::Stdio;
 
-use support::{Fleet, Kind, Proxy, eventually, unique_key};
+use support::{Fleet, Kind, Proxy, unique_key};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
 use super::load::Load;
-use super::{LONGEST, apply, options, options_of_any_version, proxy};
+use super::{LONGEST, apply, options, proxy};
 use crate::common::{PROXY, former, granted, voters};
 
 /// Runs `redlock-proxy primaries apply` and kills it after its first step. Returns its first line of output.
@@ -22,16 +21,10 @@ async fn apply_and_be_killed(proxy: &Proxy) -> String {
     first
 }
 
-/// Whether this binary has the `primaries` subcommand, which release 0.1.0 lacks.
-async fn knows_members(program: &Path) -> bool {
-    let help = Command::new(program).arg("--help").output().await.expect("the program starts");
-    String::from_utf8_lossy(&help.stdout).lines().any(|line| line.trim_start().starts_with("primaries "))
-}
-
 #[tokio::test]
 async fn membership_changes_work_beside_a_previous_release() {
     let fleet = Fleet::start(Kind::any(), 5).await;
-    let mut upgraded = Proxy::start(former(), options_of_any_version(fleet.addresses().into_iter().take(3))).await;
+    let mut upgraded = Proxy::start(former(), options(&fleet, &[0, 1, 2])).await;
     voters(&upgraded, 3).await;
     let kept = proxy(&fleet, &[0, 1, 2]).await;
     let all = Proxy::start(PROXY, options(&fleet, &[0, 1, 2, 3, 4])).await;
@@ -41,14 +34,6 @@ async fn membership_changes_work_beside_a_previous_release() {
 
     let first = apply_and_be_killed(&all).await;
     assert!(first.contains("the members are"), "{first}");
-    if !knows_members(&former()).await {
-        let refused = async || {
-            let reply = upgraded.command(&["RLOCK", &unique_key("job"), LONGEST]).await;
-            reply.is_error_with("NOQUORUM ")
-        };
-        eventually(refused, "a version that knows no members to grant nothing").await;
-    }
-    upgraded.reconfigure(options(&fleet, &[0, 1, 2]));
     upgraded.upgrade(PROXY).await;
 
     let replaced = Proxy::start(PROXY, options(&fleet, &[0, 1, 3])).await;
@@ -60,6 +45,6 @@ async fn membership_changes_work_beside_a_previous_release() {
         load.makes_progress_through(0).await;
         load.makes_progress_through(1).await;
     }
-    assert_eq!(load.end().await[..2].concat(), [""; 0], "no client of this version has noticed anything");
+    assert_eq!(load.end().await[..2].concat(), [""; 0], "no client of the other proxies has noticed anything");
     granted(&upgraded.command(&["RLOCK", &unique_key("job"), LONGEST]).await);
 }

@@ -118,14 +118,10 @@ async fn upgrade_the_proxies_and_roll_back() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let options = patient(fleet.addresses()).await_ready();
     let mut proxies = [Proxy::start(former(), options.clone()).await, Proxy::start(former(), options.clone()).await];
-    // Version 0.1 lacks some of the workload's kinds of lock.
-    let oldest = if proxies[0].info("version").await.as_deref() == Some("0.1.0") { PROXY.into() } else { former() };
-    proxies[0].upgrade(&oldest).await;
-    proxies[1].upgrade(&oldest).await;
     let workload = Workload::start(&proxies, &[]).await;
     restart_in_turn(&mut proxies, &options, &workload).await;
     for proxy in &mut proxies {
-        proxy.upgrade(&oldest).await;
+        proxy.upgrade(former()).await;
         workload.is_served().await;
     }
 }

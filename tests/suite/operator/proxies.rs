@@ -1,4 +1,4 @@
-//! A restart is allowed only if every proxy can spare a primary, and no failed or older proxy forbids it.
+//! A restart is allowed only if every proxy can spare a primary, and no failed proxy forbids it.
 
 use std::path::Path;
 
@@ -64,16 +64,14 @@ async fn a_proxy_that_is_frozen_dead_draining_or_of_another_set_forbids_nothing(
 }
 
 #[tokio::test]
-async fn a_proxy_that_awaits_its_upgrade_forbids_nothing() {
+async fn a_proxy_that_awaits_its_upgrade_can_forbid_a_restart() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let asked = start(patient(fleet.addresses())).await;
     let routes = relays(&fleet);
     let _older = missing_first(former(), &routes).await;
 
-    // Except in `make upgrade`, that proxy is of this build.
-    let can_object = former() == Path::new(PROXY);
     let checked = format!("{:?}", asked.command(&["RPRIMARIES", "CHECK"]).await);
-    assert_eq!(checked.contains("other_proxy"), can_object, "{checked}");
+    assert!(checked.contains("other_proxy"), "{checked}");
 }
 
 #[tokio::test]

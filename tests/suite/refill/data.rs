@@ -123,7 +123,7 @@ async fn refills_own_locks(kind: Kind) {
     }
     assert_eq!(proxy.command(&["SET", "adopted", "its value", "NX", "PX", HOUR]).await, Value::ok());
     settled(&proxy).await;
-    // A token of 0.3 has no checksum. No lock needs a second source.
+    // A stored token may have no checksum. No lock needs a second source.
     create(&fleet[2], &format!("SET older {SHA1} PX {HOUR}")).await;
     for key in ["plain", "owned", "read"] {
         fleet[1].del(key).await;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use support::{Fleet, Kind, Proxy, Value, eventually, run_program};
+use support::{Fleet, Kind, Proxy, Value, eventually};
 
 use super::{HOUR, options};
 use crate::common::{PROXY, former, granted, occupy, settled, voters};
@@ -55,8 +55,6 @@ impl Deployment {
 
 #[tokio::test]
 async fn contended_locks_survive_an_upgrade_and_a_rollback() {
-    let version = run_program(&former().display().to_string(), &["--version"], &[]).await.stdout;
-    let is_before = |release: &str| version.as_slice() < format!("redlock-proxy {release}").as_bytes();
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = Proxy::start(former(), options(fleet.addresses())).await;
     voters(&proxy, 3).await;
@@ -68,16 +66,7 @@ async fn contended_locks_survive_an_upgrade_and_a_rollback() {
     set.take_contended_locks().await;
 
     set.switch_to(former()).await;
-    if is_before("0.4") {
-        // The step from the manual's "Rolling back".
-        for server in set.fleet.iter() {
-            assert!(server.del("redlock-proxy:incarnations").await);
-        }
-    }
-    // Earlier releases cannot refill.
-    if !is_before("0.3") {
-        set.restart_primaries().await;
-    }
+    set.restart_primaries().await;
     set.take_contended_locks().await;
 
     set.switch_to(PROXY).await;

@@ -88,7 +88,6 @@ impl Sites {
     pub fn primaries(&self, site: usize) -> Vec<String> {
         let routes = self.ports(site).iter().zip(self.fleet.addresses());
         let flag = |(port, name): (&u16, String)| match format!("127.0.0.1:{port}") {
-            // Old releases know only this form.
             address if address == name => address,
             address => format!("{{address: '{address}', name: '{name}'}}"),
         };

@@ -38,9 +38,6 @@ const TTLS: std::ops::RangeInclusive<u64> = 800..=LONGEST_TTL;
 pub(crate) struct ClientPool {
     pub(crate) record: Arc<Record>,
     pub(crate) addresses: Vec<String>,
-    /// The index of the last proxy if it runs an older release, and otherwise `None`. That release supports neither
-    /// SHARED, PERMITS nor scripts, and releases a session lock when its client closes the connection.
-    pub(crate) older_proxy: Option<usize>,
     pub(crate) keys: Vec<String>,
     is_over: AtomicBool,
 }
@@ -51,7 +48,6 @@ impl ClientPool {
     pub(crate) fn gather(
         record: &Arc<Record>,
         addresses: &[String],
-        older_proxy: Option<usize>,
         count: u64,
         has_long_locks: bool,
         (seed, round): (u64, u64),
@@ -59,7 +55,7 @@ impl ClientPool {
         let keys = (0..KEYS).map(key).collect();
         let is_over = AtomicBool::new(false);
         let addresses = addresses.to_vec();
-        let pool = Arc::new(Self { record: Arc::clone(record), addresses, older_proxy, keys, is_over });
+        let pool = Arc::new(Self { record: Arc::clone(record), addresses, keys, is_over });
         let live = |number: u64| {
             let stream = (round * CLIENTS + number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             Client::new(Arc::clone(&pool), number, StdRng::seed_from_u64(seed ^ stream)).live(number)
@@ -129,8 +125,7 @@ impl Client {
     }
 
     pub(crate) fn a_proxy(&mut self) -> usize {
-        let is_new = matches!(self.recorder.mode, Mode::Shared | Mode::Permits | Mode::LockCode);
-        self.random.random_range(0..self.pool.older_proxy.filter(|_| is_new).unwrap_or(self.pool.addresses.len()))
+        self.random.random_range(0..self.pool.addresses.len())
     }
 
     pub(crate) fn a_ttl(&mut self) -> u64 {

@@ -74,7 +74,7 @@ struct Arguments {
     /// The proxy; the one that was built with this program unless it is named
     #[arg(long)]
     proxy: Option<PathBuf>,
-    /// The last of the proxies, until the members of the set change for the first time: one of a former version
+    /// The last of the proxies, until the members of the set change for the first time: one of the previous release
     #[arg(long)]
     former_proxy: Option<PathBuf>,
     /// Nothing but these faults

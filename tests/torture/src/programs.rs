@@ -56,7 +56,7 @@ impl Programs {
         rig: &Arc<Rig>,
         (seed, phase): (u64, u64),
     ) -> Self {
-        let addresses = pool.addresses[..pool.older_proxy.unwrap_or(pool.addresses.len())].to_vec();
+        let addresses = pool.addresses.clone();
         let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: rig.max_ttl_ms(), max_delay: MAX_DELAY };
         let max_pause = if rig.cluster.is_some() { MAX_PAUSE_ON_CLUSTER } else { MAX_PAUSE };
         let mut programs = Self { addresses, keys: Vec::new() };

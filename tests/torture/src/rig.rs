@@ -117,7 +117,7 @@ impl Rig {
                 (options(&links[..PRIMARIES], settings), links)
             };
             let former = run_options.former_proxy.as_ref().filter(|_| proxy == PROXIES - 1);
-            let options = if former.is_some() { options } else { adopting(options, &upstream).logging_to(&logged) };
+            let options = adopting(options, &upstream).logging_to(&logged);
             proxies.push(Proxy::start(former.unwrap_or(&run_options.proxy), options).await);
             relays.push(links);
         }

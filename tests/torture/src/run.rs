@@ -36,7 +36,7 @@ pub(crate) struct RunOptions {
     pub(crate) seed: u64,
     pub(crate) kind: Kind,
     pub(crate) proxy: PathBuf,
-    /// The binary of an older release that the last proxy runs until the test first changes the set's members. With
+    /// The binary of the previous release, which the last proxy runs until the test changes the set's members. With
     /// `None`, all proxies run the same binary.
     pub(crate) former_proxy: Option<PathBuf>,
     /// Which faults to inject.
@@ -139,10 +139,8 @@ async fn phases(run_options: &RunOptions, began: Instant, rig: &Arc<Rig>, record
 async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record>, report: &mut Report) {
     let number = report.phases as u64;
     let (length, quiet) = run_options.lengths(number);
-    // The older proxy is upgraded during the second phase, while its clients are running.
-    let former = (run_options.former_proxy.is_some() && number < 2).then_some(PROXIES - 1);
     let (count, seed) = (run_options.clients(number), (run_options.seed, number));
-    let (pool, mut clients) = ClientPool::gather(record, &rig.addresses, former, count, rig.refills(), seed);
+    let (pool, mut clients) = ClientPool::gather(record, &rig.addresses, count, rig.refills(), seed);
     let programs = Programs::start(&pool, &mut clients, run_options.program_keys(), rig, seed);
     let witnesses = Witnesses::start(rig, &pool, run_options, number);
     let began = record.now();
@@ -194,7 +192,7 @@ async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record
     }
     rig.check_for_panics(record).await;
     record.judge();
-    report.logged += run_options.former_proxy.as_ref().map_or_else(|| record.judge_logs(&rig.logged), |_| 0);
+    report.logged += record.judge_logs(&rig.logged);
     if let Some(recovery) = recovery {
         report.recovered(recovery);
     }

@@ -289,9 +289,6 @@ impl Client {
                 // However the connection ended, the holder is still alive and relies on its validity. If it has an
                 // owner name, it reconnects immediately.
                 if self.once_in(2) {
-                    if self.pool.older_proxy == Some(line.proxy) {
-                        self.recorder.give_up(&held);
-                    }
                     line.leave();
                 } else {
                     line.reset();

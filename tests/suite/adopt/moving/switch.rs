@@ -4,7 +4,6 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use support::{Feature, Fleet, Kind, Proxy, Relay, Value, eventually};
-use tokio::process::Command;
 
 use super::{adopt, digest, pending, relaying, run, take};
 use crate::common::{PROXY, ended, former, granted, start, voters};
@@ -208,14 +207,9 @@ async fn a_switch_moves_no_locks_of_another_upstream() {
 
 #[tokio::test]
 async fn a_proxy_that_awaits_its_upgrade_is_not_taken_for_another_applications() {
-    // A proxy of 0.7 does not answer the switch's checks.
-    let help = Command::new(former()).args(["adopt", "switch", "--help"]).output().await.expect("it starts");
-    let can_answer = String::from_utf8_lossy(&help.stdout).contains("--accept");
-    let program = if can_answer { former() } else { PROXY.into() };
-
     let fleet = Fleet::start(Kind::any(), 4).await;
     let own = start(pending(&fleet)).await;
-    let older = Proxy::start(program, pending(&fleet)).await;
+    let older = Proxy::start(former(), pending(&fleet)).await;
     voters(&older, 3).await;
     adopt(&own, SWITCH, 0).await;
 }

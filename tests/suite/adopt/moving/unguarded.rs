@@ -8,7 +8,7 @@ use support::{ByteClient, Feature, Fleet, Kind, Proxy, Relay, Value, eventually}
 use super::{RELEASE, adopt, digest, pending, relaying, run, take};
 use crate::common::start;
 
-/// Sends `commands`, and holds the last on its way to the upstream. Meanwhile the switch is set as by 0.8, and a rival takes
+/// Sends `commands`, and holds the last on its way to the upstream. Meanwhile the switch is set, and a rival takes
 /// `lock:a`. Returns the last reply.
 async fn overtake(fleet: &Fleet, commands: &[&[&str]]) -> Value {
     let link = Relay::start(fleet[3].address());

@@ -42,8 +42,8 @@ impl Witnesses {
         if rig.sentinels.is_some() || rig.cluster.is_some() {
             return None;
         }
-        let addresses = &pool.addresses[..pool.older_proxy.unwrap_or(pool.addresses.len())];
-        let arena = Arena { addresses: addresses.to_vec(), ttl_ms: LONGEST_TTL, began: pool.record.stalls.began };
+        let addresses = &pool.addresses;
+        let arena = Arena { addresses: addresses.clone(), ttl_ms: LONGEST_TTL, began: pool.record.stalls.began };
         let mut seeds = Random::stream(options.seed, phase);
         let mut random = || Random::new(seeds.bits());
         let (stop, stopped) = watch::channel(());
@@ -69,7 +69,7 @@ impl Witnesses {
             let pings = ping(vec![address], arena.began, move || stopped.has_changed().is_err());
             async move { pings.await.into_iter().map(|ping| (proxy, ping)).collect() }
         };
-        let pings = (0..).map(Some).zip(addresses.to_vec()).chain([(None, route.address())]).map(measure).collect();
+        let pings = (0..).map(Some).zip(addresses.clone()).chain([(None, route.address())]).map(measure).collect();
         let probes = Probes::at(addresses, LONGEST_TTL, arena.began);
         Some(Self { stop, probes, holders, contests, renewals, stop_pings, pings, _route: route })
     }
