@@ -62,19 +62,27 @@ linux := $(shell grep '^[a-z]' tests/linux.txt)
 portable := $(linux:%=--skip %)
 # A user's limit is often 256 or 1,024, too few for concurrent tests.
 more_descriptors := ulimit -Sn hard
+# The long tests and those for Linux are skipped, unless ONLY names them.
+skipped := $(foreach test,$(long) $(linux),$(if $(findstring $(test),$(ONLY)),,--skip $(test)))
 few_worlds := REDLOCK_SEEDS=10
 # Their unit tests are not worth an optimized build.
 light := $(addprefix redlock-,adopt locks metrics net proxy resp) fuzzed support
 
 .PHONY: check
-check: clippy ## the inner loop, without servers: `clippy`, unit tests, the fuzz corpus, a few simulated worlds
-	@$(few_worlds) $(quick) --exclude support --lib --test simulation -- --skip on_real_servers $(long:%=--skip %) $(portable)
+check: $(if $(CRATE),,clippy) ## the inner loop, without servers: `clippy`, unit tests, the fuzz corpus, a few simulated worlds; CRATE=redlock-core selects one
+ifdef CRATE
+	$(CARGO) fmt --package $(CRATE) --check
+	$(CARGO) clippy --locked --package $(CRATE) --all-targets -- -D warnings
+	@$(few_worlds) $(CARGO) test --locked --package $(CRATE) $(if $(filter simulation,$(CRATE)),--tests,--lib) -- --skip on_real_servers $(skipped)
+else
+	@$(few_worlds) $(quick) --lib --test simulation -- --skip on_real_servers $(skipped)
+endif
 
 .PHONY: test
 # Most tests wait for servers and use little CPU.
 test: export RUST_TEST_THREADS ?= 12
-test: setup ## unit tests, the simulation, and every feature on real servers (7 min cold); ONLY="name name" selects tests
-	@$(more_descriptors); $(test_environment) $(few_worlds) $(quick) --tests -- $(if $(ONLY),--exact $(ONLY),$(long:%=--skip %) $(portable))
+test: setup ## unit tests, the simulation, and every feature on real servers (7 min cold); ONLY="refill:: grace::" selects tests by prefix
+	@$(more_descriptors); $(test_environment) $(few_worlds) $(quick) --tests -- $(ONLY) $(skipped)
 
 .PHONY: test-long
 test-long: export RUST_TEST_THREADS ?= 8
