@@ -10,7 +10,12 @@ const MARKER: &str = "locks:redlock-proxy:marker";
 const MEMBERS: &str = "locks:redlock-proxy:members";
 
 async fn caches() -> Fleet {
-    let mut fleet = Fleet::start_with(Kind::any(), 3, ServerOptions { evicts: true, ..ServerOptions::default() }).await;
+    start_caches(3).await
+}
+
+pub(crate) async fn start_caches(count: usize) -> Fleet {
+    let mut fleet =
+        Fleet::start_with(Kind::any(), count, ServerOptions { evicts: true, ..ServerOptions::default() }).await;
     for server in fleet.iter_mut() {
         if server.kind() == Kind::Dragonfly {
             // Its limit applies to the whole process. The one that it needs to start takes too long to fill.
@@ -25,7 +30,7 @@ async fn caches() -> Fleet {
 }
 
 /// Fills the cache until it evicts, and empties it again. The lock `job` is among the victims.
-async fn overflow(server: &Server) {
+pub(crate) async fn overflow(server: &Server) {
     let (mut client, value, mut keys) = (server.connect().await, "x".repeat(500_000), vec!["DEL".to_owned()]);
     while server.info("evicted_keys").await.as_deref() == Some("0") {
         let key = format!("cache:{}", keys.len());

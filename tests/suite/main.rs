@@ -22,6 +22,7 @@ mod faults;
 mod fence;
 mod flood;
 mod foreign_keys;
+mod formats;
 mod grace;
 mod groups;
 mod handover;
