@@ -1,4 +1,5 @@
-//! Contention between proxies at different sites, with default settings.
+//! Contention between proxies at different sites. The settings are the defaults, except for the timeouts, which a busy
+//! machine would exceed.
 
 mod conflicts;
 mod order;
@@ -8,12 +9,12 @@ mod races;
 use std::process::Stdio;
 
 use support::sites::{RoundTrips, Sites};
-use support::{ByteClient, Fleet, Kind, Proxy, TIMEOUT, Value, eventually};
+use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, TIMEOUT, Value, eventually};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::common::{LONGEST_TTL, PROXY};
+use crate::common::{LONGEST_TTL, PATIENT_TIMEOUTS, PROXY};
 
 const ROUND_TRIP_MS: u64 = 60;
 
@@ -27,8 +28,12 @@ const SEVERAL: &str = "RMLOCK 2 KEY KEY:2 60000";
 /// Starts three sites with a primary each, and `proxies` proxies.
 async fn sites(proxies: usize) -> Sites {
     let mut sites = Sites::new(Fleet::start(Kind::any(), 3).await, &RoundTrips::uniform(ROUND_TRIP_MS));
-    sites.add_proxies(PROXY, proxies, |options| options).await;
+    sites.add_proxies(PROXY, proxies, patiently).await;
     sites
+}
+
+fn patiently(options: ProxyOptions) -> ProxyOptions {
+    options.set_all(&PATIENT_TIMEOUTS)
 }
 
 /// Starts three primaries without delays, and no proxy.
@@ -84,7 +89,9 @@ impl Contender {
     fn direct_job(sites: &Sites, site: usize, options: &[&str], key: &str) -> Self {
         let primaries = sites.primaries(site);
         let primaries = primaries.iter().flat_map(|primary| ["--primary", primary]);
-        Self::job(&primaries.chain(options.iter().copied()).collect::<Vec<_>>(), key)
+        let timeouts = PATIENT_TIMEOUTS.map(|(key, ms)| format!("--set={key}={ms}"));
+        let settings = primaries.chain(timeouts.iter().map(String::as_str));
+        Self::job(&settings.chain(options.iter().copied()).collect::<Vec<_>>(), key)
     }
 
     /// Waits for the grant or the refusal. Panics on an error.

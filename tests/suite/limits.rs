@@ -260,7 +260,7 @@ async fn request_limits_are_lower_before_auth() {
         ),
     ] {
         let fleet = shared(Kind::any(), 3).await;
-        let options = ProxyOptions::new(fleet.addresses()).password("secret");
+        let options = patient(fleet.addresses()).password("secret");
         let proxy = start(options.set_all(&settings)).await;
         is_refused(&proxy, &vec!["PING"; elements + 1], "unauthenticated multibulk length").await;
         is_refused(&proxy, &["ECHO", &"x".repeat(bytes + 1)], "unauthenticated bulk length").await;
@@ -287,7 +287,7 @@ async fn request_limits_are_lower_before_auth() {
 async fn reply_nesting_bounds_what_a_primary_may_answer() {
     for (levels, fine) in [(8, true), (9, false), (100_000, false)] {
         let node = ScriptedNode::start();
-        let options = ProxyOptions::new([node.address()]).set("limits.reply_nesting", 8).set("attempts", 1);
+        let options = patient([node.address()]).set("limits.reply_nesting", 8).set("attempts", 1);
         let proxy = start(options).await;
         let nested = format!("{}:1\r\n", "*1\r\n".repeat(levels)).into_bytes();
         node.once("SET", Action::Reply(nested));

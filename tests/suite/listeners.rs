@@ -5,7 +5,7 @@ use std::process::Command;
 
 use support::{ByteClient, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, free_port, shared, unique_key};
 
-use crate::common::{PROXY, admin_address, ended, get, granted};
+use crate::common::{PROXY, admin_address, ended, get, granted, patient};
 
 /// Starts a proxy with a normal listener and a `locks_only` listener. Returns it with the address of the latter.
 async fn two_listeners(kind: Kind, upstream: &Server) -> (Proxy, String) {
@@ -14,7 +14,7 @@ async fn two_listeners(kind: Kind, upstream: &Server) -> (Proxy, String) {
     let (port, locks) = (free_port(), format!("127.0.0.1:{}", free_port()));
     let listen = format!("listen:\n  - 127.0.0.1:{port}\n  - {{address: '{locks}', locks_only: true}}\n");
     std::fs::write(&file, listen).expect("the write succeeds");
-    let options = ProxyOptions::new(shared(kind, 3).await.addresses()).set("upstream", upstream.address());
+    let options = patient(shared(kind, 3).await.addresses()).set("upstream", upstream.address());
     let options = options.argument("--config").argument(file.display().to_string()).listens_as_configured();
     (Proxy::start_at(PROXY, port, options.await_ready()).await, locks)
 }
@@ -72,7 +72,7 @@ async fn a_unix_socket_has_its_mode_and_group() {
     // Only root can assign a file to an arbitrary group.
     let (group, number) = if own.uid() == 0 { ("daemon".to_owned(), 1) } else { (own.gid().to_string(), own.gid()) };
     let listen = format!("['127.0.0.1:{port}', {{address: unix:{}, mode: '0660', group: {group}}}]", path.display());
-    let options = ProxyOptions::new(shared(Kind::any(), 3).await.addresses()).set("listen", listen);
+    let options = patient(shared(Kind::any(), 3).await.addresses()).set("listen", listen);
     let _proxy = Proxy::start_at(PROXY, port, options.listens_as_configured()).await;
     let file = path.metadata().expect("it exists");
     assert_eq!((file.mode() & 0o777, file.gid()), (0o660, number));

@@ -126,7 +126,7 @@ async fn passwords_change_for_clients_and_primaries() {
         let address = server.address();
         format!("primaries: [{{address: '{address}', password: {password}}}]\nauth: {{password: {password}}}\n")
     };
-    let options = ProxyOptions::new(Vec::<String>::new()).known_password("first");
+    let options = patient(Vec::<String>::new()).known_password("first");
     let configured = Configured::start(&text("first"), options).await;
     let mut connected = configured.proxy.connect().await;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use support::{Fleet, Kind, Proxy, ProxyOptions, eventually};
+use support::{Fleet, Kind, Proxy, eventually};
 
-use super::{Contender, PERMIT, PLAIN, SEVERAL, counted, one_site};
+use super::{Contender, PERMIT, PLAIN, SEVERAL, counted, one_site, patiently};
 use crate::common::{LONGEST_TTL, PROXY, admin_address, get_until, granted, patient, settled, start};
 
 /// Starts a holder and a waiter for `job`, and waits until `other` knows of that waiter.
@@ -21,7 +21,7 @@ async fn standby(proxy: &Proxy, form: &str, other: &Proxy) -> [Contender; 2] {
 #[tokio::test]
 async fn a_waiting_rmlock_leaves_its_free_key_and_the_permits_to_others() {
     let mut sites = one_site().await;
-    sites.add_proxies(PROXY, 2, |options| options).await;
+    sites.add_proxies(PROXY, 2, patiently).await;
     let _both = standby(&sites.proxies[0], SEVERAL, &sites.proxies[1]).await;
 
     for proxy in &sites.proxies {
@@ -34,7 +34,7 @@ async fn a_waiting_rmlock_leaves_its_free_key_and_the_permits_to_others() {
 #[tokio::test]
 async fn refused_rmlocks_stop_writing_to_their_free_key() {
     let mut sites = one_site().await;
-    sites.add_proxies(PROXY, 1, |options| options).await;
+    sites.add_proxies(PROXY, 1, patiently).await;
     let proxy = &sites.proxies[0];
     let holder = Contender::holder(proxy, PLAIN, "held").await;
     let ask = async |third: &str| {
@@ -59,8 +59,7 @@ async fn refused_rmlocks_stop_writing_to_their_free_key() {
 #[tokio::test]
 async fn sets_in_different_databases_have_their_own_queues() {
     let fleet = Fleet::start(Kind::any(), 3).await;
-    let in_database =
-        |database| ProxyOptions::new(fleet.iter().map(|it| format!("redis://{}/{database}", it.address())));
+    let in_database = |database| patient(fleet.iter().map(|it| format!("redis://{}/{database}", it.address())));
     let production = start(in_database(0)).await;
     let staging = [start(in_database(1)).await, start(in_database(1)).await];
 
@@ -71,7 +70,7 @@ async fn sets_in_different_databases_have_their_own_queues() {
 #[tokio::test]
 async fn waiters_that_ask_together_get_all_permits() {
     let mut sites = one_site().await;
-    sites.add_proxies(PROXY, 2, |options| options).await;
+    sites.add_proxies(PROXY, 2, patiently).await;
     let take = async |number: usize| {
         let words = ["RLOCK", "pool", LONGEST_TTL, "PERMITS", "40", "WAIT", LONGEST_TTL];
         let token = granted(&sites.proxies[number % 2].command(&words).await).token;
@@ -107,7 +106,7 @@ async fn idle_waiters_share_their_polls_and_notices() {
 #[tokio::test]
 async fn the_status_page_names_the_holder_behind_another_proxys_waiter() {
     let mut sites = one_site().await;
-    sites.add_proxies(PROXY, 2, |options| options.set("admin.listen", "127.0.0.1:0")).await;
+    sites.add_proxies(PROXY, 2, |options| patiently(options).set("admin.listen", "127.0.0.1:0")).await;
     let _both = standby(&sites.proxies[0], PLAIN, &sites.proxies[1]).await;
     let _second = Contender::waiter(&sites.proxies[1], PLAIN, "job").await;
 

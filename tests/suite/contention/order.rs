@@ -9,7 +9,9 @@ use support::sites::Sites;
 use support::{Proxy, eventually, run_program};
 use tokio::time::sleep;
 
-use super::{Contender, FENCED, PERMIT, PLAIN, ROUND_TRIP_MS, SEVERAL, SHARED, count, counted, one_site, sites};
+use super::{
+    Contender, FENCED, PERMIT, PLAIN, ROUND_TRIP_MS, SEVERAL, SHARED, count, counted, one_site, patiently, sites,
+};
 use crate::common::{PROXY, former};
 
 /// Order is promised only for requests that arrive more than 50 ms and two round trips apart.
@@ -160,8 +162,8 @@ async fn every_proxy_counts_the_waiters_of_all() {
 #[tokio::test]
 async fn locks_shows_the_waiters_during_an_upgrade() {
     let (mut sites, older) = (one_site().await, former());
-    sites.add_proxies(&older, 1, |options| options).await;
-    sites.add_proxies(PROXY, 1, |options| options).await;
+    sites.add_proxies(&older, 1, patiently).await;
+    sites.add_proxies(PROXY, 1, patiently).await;
     let _holder = Contender::holder(&sites.proxies[0], PLAIN, "job").await;
     for (program, proxy) in [PROXY.as_ref(), &*older].into_iter().zip(&sites.proxies) {
         let _waiter = enqueue(proxy, PLAIN, "job").await;

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use support::{Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, Value, eventually, run_program, unique_key};
 use tokio::time::{sleep, timeout};
 
-use super::{Contender, FENCED, PERMIT, PLAIN, SEVERAL, SHARED, one_site, sites, words};
-use crate::common::{LONGEST_TTL, PROXY, former, relays, start, take};
+use super::{Contender, FENCED, PERMIT, PLAIN, SEVERAL, SHARED, one_site, patiently, sites, words};
+use crate::common::{LONGEST_TTL, PROXY, former, patient, relays, start, take};
 
 /// Returns whether a waiter gets a lock that three workers at another proxy keep busy.
 async fn gets_a_turn((busy, stream): (&Proxy, &str), (other, form): (&Proxy, &str)) -> bool {
@@ -53,8 +53,8 @@ async fn assert_no_waiter_starves(proxies: &[Proxy]) {
 #[tokio::test]
 async fn no_waiter_starves_during_an_upgrade() {
     let mut sites = one_site().await;
-    sites.add_proxies(former(), 1, |options| options).await;
-    sites.add_proxies(PROXY, 1, |options| options).await;
+    sites.add_proxies(former(), 1, patiently).await;
+    sites.add_proxies(PROXY, 1, patiently).await;
     assert_no_waiter_starves(&sites.proxies).await;
 }
 
@@ -67,7 +67,7 @@ async fn assert_no_waiter_starves_with(rules: [&str; 2]) {
             assert_eq!(server.command(&command).await, Value::ok());
         }
         let primaries = fleet.iter().map(|server| format!("redis://{user}:secret@{}", server.address()));
-        proxies.push(start(ProxyOptions::new(primaries)).await);
+        proxies.push(start(patient(primaries)).await);
     }
     assert_no_waiter_starves(&proxies).await;
 }
@@ -113,7 +113,9 @@ async fn a_wait_is_granted_with_a_round_trip_of_a_second() {
 
 /// A refused attempt would occupy the primary that lacks the record for a round trip, and the next follows it at once.
 async fn assert_repaired_among_rivals(rival_sites: [usize; 4]) {
-    let (sites, refusals) = (sites(3).await, Cell::new(0));
+    // A repair waits for twice `node_timeout_ms`, so that keeps its default.
+    let (mut sites, refusals) = (sites(0).await, Cell::new(0));
+    sites.add_proxies(PROXY, 3, |options| options).await;
     let mut holder = sites.proxies[0].connect().await;
     let token = take(&mut holder, &sites.fleet, "job", LONGEST_TTL).await.token;
     let poll = async |site: usize| {

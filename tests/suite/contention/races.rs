@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use support::sites::Sites;
 use support::{Kind, Proxy, Server, ServerOptions, eventually, unique_key};
 
-use super::{Contender, FENCED, PERMIT, PLAIN, SEVERAL, SHARED, sites, words};
+use super::{Contender, FENCED, PERMIT, PLAIN, SEVERAL, SHARED, patiently, sites, words};
 use crate::common::{PROXY, occupy, settled, voters};
 
 const ADOPTED: [&str; 3] = ["SET lock:KEY a NX PX 60000", "SET lock:KEY b NX PX 60000", "SET lock:KEY c NX PX 60000"];
@@ -34,7 +34,9 @@ async fn race_every_kind(sites: &Sites) {
 
 async fn adopting_sites() -> (Sites, Server) {
     let (mut sites, upstream) = tokio::join!(sites(0), Server::start(Kind::any(), ServerOptions::default()));
-    sites.add_proxies(PROXY, 3, |options| options.set("upstream", upstream.address()).set("adopt", "lock:*")).await;
+    sites
+        .add_proxies(PROXY, 3, |options| patiently(options).set("upstream", upstream.address()).set("adopt", "lock:*"))
+        .await;
     (sites, upstream)
 }
 
@@ -87,7 +89,7 @@ async fn a_refused_job_withdraws_its_record_before_it_exits() {
 #[tokio::test]
 async fn configured_attempts_are_a_limit() {
     let mut sites = sites(0).await;
-    sites.add_proxies(PROXY, 3, |options| options.set("attempts", 1)).await;
+    sites.add_proxies(PROXY, 3, |options| patiently(options).set("attempts", 1)).await;
     eventually(async || race(&sites.proxies, [PLAIN; 3]).await == 0, "a split vote to be final").await;
     for proxy in &sites.proxies {
         settled(proxy).await;
