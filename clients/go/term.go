@@ -149,10 +149,6 @@ func (t *Term) extend(ctx context.Context, index int, isQuick bool) {
 	reply, err := line.send(ctx, claim{t.lock.Keys, t.token}, limit, func() []any {
 		return slices.Concat(words, []any{"WITHIN", min(t.left(), longest).Milliseconds()})
 	})
-	if isReply(err) && !isTransient(err) {
-		// A proxy of version 0.4 lacks WITHIN.
-		reply, err = line.send(ctx, claim{t.lock.Keys, t.token}, limit, func() []any { return words })
-	}
 	if ctx.Err() != nil {
 		return
 	}

@@ -1,7 +1,7 @@
 // One term of a lock, from its grant to its release.
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
-const { RETRY_DELAY, TIMEOUT, causeOf, isTransient, now, warn, within } = require('./proxies.js');
+const { RETRY_DELAY, TIMEOUT, causeOf, now, warn, within } = require('./proxies.js');
 const { release } = require('./request.js');
 
 /** Milliseconds for which a renewal may delay the others. */
@@ -137,11 +137,7 @@ class Term {
     const words = this.#request.command('EXTEND', this.#token, this.#request.ttl);
     const reclaiming = () => [...words, 'WITHIN', isQuick ? Math.min(left(), QUICK_RENEWAL) : left()];
     try {
-      const validity = await proxies.send(index, line, limit, reclaiming).catch((error) => {
-        if (isTransient(error)) throw error;
-        // A proxy of version 0.4 lacks WITHIN.
-        return proxies.send(index, line, limit, () => words);
-      });
+      const validity = await proxies.send(index, line, limit, reclaiming);
       if (!this.#isHeld()) return;
       this.broken = validity === null;
       if (this.broken) return this.#lose('it has expired on the primaries, or was broken');

@@ -1,5 +1,5 @@
-// A lock held through redlock-proxy. Copy lock.h and lock.c into your project; they need only hiredis, and
-// proxies of 0.5 or later. It does not renew by itself: extend it between steps, each shorter than the ttl.
+// A lock held through redlock-proxy. Copy lock.h and lock.c into your project; they need only hiredis.
+// It does not renew by itself: extend it between steps, each shorter than the ttl.
 
 #ifndef LOCK_H
 #define LOCK_H

@@ -3,8 +3,8 @@
 declare(strict_types=1);
 
 /**
- * A lock held through redlock-proxy. Copy this file into your project; it needs only phpredis, and proxies of 0.5
- * or later. It does not renew by itself: extend it between steps, each shorter than the ttl.
+ * A lock held through redlock-proxy. Copy this file into your project; it needs only phpredis.
+ * It does not renew by itself: extend it between steps, each shorter than the ttl.
  */
 final class Lock
 {

@@ -5,7 +5,7 @@ require 'securerandom'
 require 'socket'
 
 # A lock held through redlock-proxy, renewed while the block runs. Copy this file into your project; it needs only
-# redis-rb, and proxies of 0.5 or later.
+# redis-rb.
 class Lock
   class Lost < StandardError; end
 

@@ -10,7 +10,7 @@ import redis
 
 from ._clock import now
 from ._line import Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Claim, Lane, Proxies, is_transient, log
+from ._proxies import RETRY_DELAY, TIMEOUT, Claim, Lane, Proxies, log
 from ._request import Acquisition, Request, release
 from ._threads import DONE, Outcome
 
@@ -214,13 +214,7 @@ class Term:
         limit = TIMEOUT + (0 if is_quick else self._until - sent)
         try:
             with lane.line_for(Claim(self._request.keys, self._token)) as line:
-                try:
-                    validity = await self._proxies.send(index, line, limit, within)
-                except redis.ResponseError as error:
-                    if is_transient(error):
-                        raise
-                    # A proxy of version 0.4 lacks WITHIN.
-                    validity = await self._proxies.send(index, line, limit, lambda: command)
+                validity = await self._proxies.send(index, line, limit, within)
         except (Unsent, redis.RedisError) as error:
             self._last_error = error.error if isinstance(error, Unsent) else error
             await asyncio.sleep(RETRY_DELAY)

@@ -180,11 +180,9 @@ impl<T: Transport> HeldLock<T> {
             let call = Call { awaits_late_votes, receipt: receipt.as_deref(), ..extend(Some(until)) };
             let mut reply = transport.send(call).await;
 
-            // A proxy of 0.4 or older may be upgraded at any time, so the next renewal tries the option again.
-            let is_old = reply.as_ref().is_err_and(RequestError::lacks_option);
             // A reclaim counts only within the previous validity.
             let is_late = matches!(reply, Ok(Value::Int(_))) && (sent_at..=Moment::now()).contains(&until);
-            if is_old || is_late {
+            if is_late {
                 reply = transport.send(extend(None)).await;
             }
             Response { proxy, sent_at, awaits_late_votes, transport, reply }

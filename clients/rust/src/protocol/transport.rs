@@ -56,7 +56,7 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Whether this is one of the two errors with which an older proxy answers an option that it does not know.
+    /// Whether the proxy does not know one of the request's options.
     pub fn lacks_option(&self) -> bool {
         self.starts_with(&["ERR wrong number", "ERR syntax"])
     }

@@ -41,9 +41,7 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
   static Command extend(LockRequest request, String token, long ttlNanos, long withinNanos) {
     Command command = on(request, Verb.REXTEND, Verb.RMEXTEND);
     command.arguments.addValue(token).add(NANOSECONDS.toMillis(ttlNanos));
-    if (withinNanos > 0) {
-      command.arguments.add("WITHIN").add(NANOSECONDS.toMillis(withinNanos));
-    }
+    command.arguments.add("WITHIN").add(NANOSECONDS.toMillis(withinNanos));
     return command;
   }
 

@@ -52,7 +52,7 @@ final class Lease {
     int proxy;
   }
 
-  private record Attempt(Round round, int proxy, Lane lane, long ttlNanos, boolean hasWithin) {}
+  private record Attempt(Round round, int proxy, Lane lane, long ttlNanos) {}
 
   private final Proxies proxies;
   private final Cleanup cleanup;
@@ -72,7 +72,6 @@ final class Lease {
   /** The thread whose end stops the renewals, or null. */
   private Thread holder;
 
-  private boolean hasWithin = true;
   private Round round = new Round();
   private RequestException lastError;
   private Timeout timer;
@@ -206,17 +205,16 @@ final class Lease {
 
     // An extension cannot be taken back, so it reaches only slightly beyond the limit.
     long ttlNanos = Math.min(maxTtlNanos, LockRequest.ttlCovering(Time.until(limitAt)));
-    return Optional.of(new Attempt(round, round.proxy, lane, ttlNanos, hasWithin));
+    return Optional.of(new Attempt(round, round.proxy, lane, ttlNanos));
   }
 
   private void send(Attempt attempt) {
     boolean isQuick = attempt.lane == Lane.KEEPING;
     long longestNanos = isQuick ? QUICK_RENEWAL_NANOS : request.ttlNanos;
     Supplier<Command> command =
-        () -> {
-          long withinNanos = attempt.hasWithin ? Math.min(remainingNanos(), longestNanos) : 0;
-          return Command.extend(request, token, attempt.ttlNanos, withinNanos);
-        };
+        () ->
+            Command.extend(
+                request, token, attempt.ttlNanos, Math.min(remainingNanos(), longestNanos));
     long timeoutNanos = Proxies.TIMEOUT_NANOS + (isQuick ? 0 : longestNanos);
 
     var claim = new Claim(request.keys, token);
@@ -242,8 +240,6 @@ final class Lease {
     }
     round = new Round();
     lastError = null;
-    // An old proxy may be upgraded at any time.
-    hasWithin = true;
     prolong(reply.sentAt(), reply.validUntil(0));
   }
 
@@ -262,9 +258,8 @@ final class Lease {
       round.retrying.clear(attempt.proxy);
     }
 
-    // A proxy of version 0.4 lacks WITHIN, and only an error reveals the maximum ttl.
-    boolean isCorrected = hasWithin && error.lacksOption() || error.maxTtlNanos() < maxTtlNanos;
-    hasWithin &= !error.lacksOption();
+    // Only an error reveals the maximum ttl.
+    boolean isCorrected = error.maxTtlNanos() < maxTtlNanos;
     maxTtlNanos = Math.min(maxTtlNanos, error.maxTtlNanos());
 
     // Retries do not back off, because a long pause could miss the only chance.

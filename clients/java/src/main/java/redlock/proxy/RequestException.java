@@ -15,7 +15,6 @@ final class RequestException extends Exception {
   private static final Pattern TRANSIENT =
       Pattern.compile("NOQUORUM|UPSTREAMDOWN|LOADING|ERR (max number|the proxy is shutting down)");
   private static final Pattern TOO_FEW_ANSWERS = Pattern.compile("NOQUORUM \\d");
-  private static final Pattern UNKNOWN_OPTION = Pattern.compile("ERR (wrong number|syntax)");
   private static final Pattern MAX_TTL =
       Pattern.compile("ERR invalid expire time.* (\\d{1,12}) milliseconds");
   private static final Pattern MAX_WAIT =
@@ -84,11 +83,6 @@ final class RequestException extends Exception {
   /** Whether too few primaries have answered the proxy. A busy or new set is so for every proxy. */
   boolean isCutOff() {
     return TOO_FEW_ANSWERS.matcher(getMessage()).lookingAt();
-  }
-
-  /** Whether an older proxy does not know one of the request's options. */
-  boolean lacksOption() {
-    return UNKNOWN_OPTION.matcher(getMessage()).lookingAt();
   }
 
   /** Returns the proxy's maximum ttl if the request has exceeded it, and otherwise forever. */
