@@ -15,6 +15,13 @@ const POLL_INTERVAL = 500;
 
 const thisProcess = () => `${hostname()}:${process.pid}`;
 
+/** @param {Request} request */
+const nestingError = ({ keys }) =>
+  new Error(
+    `a nested call for the lock on ${keys.join(', ')} needs the option \`reentrant\`, on the call or on the client. ` +
+      'Pass `reentrant: true` to join that lock if the callback that holds it awaits the call, or `reentrant: false` to wait for it',
+  );
+
 /** @implements {Interface} */
 class Client {
   /** @type {AsyncLocalStorage<Map<string, Body>>} */
@@ -99,16 +106,19 @@ class Client {
       body.term.signal.throwIfAborted();
       return result;
     };
-    const join = (/** @type {Body} */ outer) => {
+
+    const reentrant = request.reentrant ?? this.#reentrant;
+    const outer = reentrant === false ? undefined : entered?.get(name)?.running();
+    if (outer) {
+      // A call that the callback awaits must join, and any other must wait. Only the caller knows which this is, and
+      // only for readers it does not matter.
+      if (!reentrant && !(outer.request.isShared && request.isShared)) throw nestingError(request);
       if (outer.request.mode.join() !== request.mode.join()) {
         throw new Error('the caller already holds the lock with other options');
       }
-      return outer.join(() => run(new Body(outer.term, request, outer)));
-    };
-    const reentrant = request.reentrant ?? this.#reentrant;
-    const enclosing = reentrant === false ? undefined : entered?.get(name);
-    const joined = reentrant ? enclosing?.admit(join) : await enclosing?.admitIfAwaited(request, join);
-    if (joined) return await joined.admitted;
+      return await outer.join(() => run(new Body(outer.term, request, outer)));
+    }
+
     const term = await this.#acquire(request);
     try {
       return await run(new Body(term, request));

@@ -1,7 +1,7 @@
 // Runs against the proxies in PROXIES. tests/conformance covers the faults.
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
-import { EventEmitter, on, once } from 'node:events';
+import { EventEmitter, once } from 'node:events';
 import { connect, createServer } from 'node:net';
 import { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
@@ -16,7 +16,7 @@ after(() => [one, other].forEach((client) => client.close()));
 
 test('a lock is re-entrant and outlives its ttl', async () => {
   const work = async (outer) => {
-    await one.lock(['js:b', 'js:a'], (inner) => assert.equal(inner, outer), { wait: 0 });
+    await one.lock(['js:b', 'js:a'], (inner) => assert.equal(inner, outer), { wait: 0, reentrant: true });
     await assert.rejects(other.lock('js:b', assert.fail, { wait: 4_000 }), NotAcquiredError);
     await assert.rejects(other.lock('js:b', assert.fail, { signal: AbortSignal.timeout(50) }), { name: 'TimeoutError' });
     return outer.signal;
@@ -28,7 +28,7 @@ test('a lock is re-entrant and outlives its ttl', async () => {
 test('modes', async () => {
   for (const mode of [{ shared: true }, { permits: 2 }]) {
     await one.lock('js:mode', () => other.lock('js:mode', () => {}, { ...mode, wait: 0 }), mode);
-    await assert.rejects(one.lock('js:mode', () => one.lock('js:mode', assert.fail), mode), /other options/);
+    await assert.rejects(one.lock('js:mode', () => one.lock('js:mode', assert.fail, { reentrant: true }), mode), /other options/);
   }
   await assert.rejects(one.lock('js:bad', assert.fail, { ttl: 0 }), { name: 'ReplyError' });
 });
@@ -65,9 +65,9 @@ function alone() {
   };
 }
 
-test('nested calls that are awaited join the lock, and take turns', async () => {
+test('nested calls join the lock, and take turns', async () => {
   const body = alone();
-  const nested = () => one.lock('js:nested', body, { wait: 20_000 });
+  const nested = () => one.lock('js:nested', body, { wait: 0, reentrant: true });
   const ways = [
     nested,
     () => Promise.all([1, 2, 3].map(nested)),
@@ -75,19 +75,14 @@ test('nested calls that are awaited join the lock, and take turns', async () => 
     () => Promise.race([nested(), new Promise(() => {})]),
     () => sleep(1).then(nested),
     () => new Promise((resolve, reject) => setTimeout(() => nested().then(resolve, reject))),
-    () => one.lock('js:nested', () => Promise.all([nested(), nested()])),
-    async (lock) => {
-      const early = nested();
-      await body(lock);
-      await early;
-    },
+    () => one.lock('js:nested', () => Promise.all([nested(), nested()]), { reentrant: true }),
   ];
   for (const way of ways) await one.lock('js:nested', way);
 });
 
 test('a listener waits for the body that has emitted its event', async () => {
   const [events, body, listeners] = [new EventEmitter(), alone(), []];
-  events.on('saved', () => listeners.push(one.lock('js:event', body).then(() => 'ok')));
+  events.on('saved', () => listeners.push(one.lock('js:event', body, { reentrant: false }).then(() => 'ok')));
   const save = async (lock) => {
     events.emit('saved');
     await body(lock);
@@ -122,65 +117,40 @@ test('with reentrant, a call after the callback takes a new lock', async () => {
   assert.notEqual(await late, first);
 });
 
-test('only a nested call without reentrant reads a stack', async () => {
-  const original = Object.getOwnPropertyDescriptor(Error, 'prepareStackTrace') ?? { value: undefined, writable: true };
-  for (const reentrant of [true, false, undefined]) {
-    let hasRead = false;
-    const set = () => void (hasRead = true);
-    Object.defineProperty(Error, 'prepareStackTrace', { configurable: true, set });
-    const under = (work) => one.lock('js:stack', work, { shared: true, reentrant });
-    await under(() => under(() => {})).finally(() => Object.defineProperty(Error, 'prepareStackTrace', original));
-    assert.equal(hasRead, reentrant === undefined);
+test('a nested call without reentrant is rejected, and names the option', async () => {
+  const refusal = /js:unsaid needs the option `reentrant`/;
+  for (const [outer, inner] of [[], [{ shared: true }], [undefined, { shared: true }], [{ permits: 2 }, { permits: 2 }]]) {
+    await one.lock('js:unsaid', () => assert.rejects(one.lock('js:unsaid', assert.fail, inner), refusal), outer);
   }
 });
 
-test('calls that are awaited join through other keys', async () => {
-  const under = async ([key, ...rest]) => key && (await one.lock(`js:key${key}`, () => under(rest), { wait: 20_000 }));
+test('a reader joins a reader without reentrant', async () => {
+  const read = (work) => one.lock('js:readers', work, { shared: true });
+  await read((outer) => read((inner) => assert.equal(inner, outer)));
+});
+
+test('a call after the callback is not nested', async () => {
+  let late;
+  await one.lock('js:after', () => void (late = once(process, 'js:after').then(() => one.lock('js:after', () => 'ok'))));
+  process.emit('js:after');
+  assert.equal(await late, 'ok');
+});
+
+test('calls join through other keys', async () => {
+  const under = async ([key, ...rest]) => key && (await one.lock(`js:key${key}`, () => under(rest), { reentrant: true }));
   for (const keys of ['ABAB', 'ABBA', 'ABCCABCA']) await under(keys);
 });
 
-test('calls that an async generator awaits join', async () => {
-  async function* rows() {
-    for (const row of [1, 2]) yield await one.lock('js:rows', () => row, { wait: 20_000 });
-  }
-  await one.lock('js:rows', async () => {
-    for await (const row of rows()) assert.ok(row);
-    assert.deepEqual(await Readable.from(rows()).toArray(), [1, 2]);
-  });
-});
-
-test('a frame named next lets no listener join', async () => {
-  function* emitting(listener) {
-    yield listener();
-  }
-  const buses = [(listener) => ({ next: () => listener() }).next(), (listener) => [...emitting(listener)]];
-  for (const publish of buses) {
-    const [body, listeners] = [alone(), []];
-    await one.lock('js:next', async (lock) => {
-      for (let turn = 0; turn < 2; turn++) {
-        publish(() => listeners.push(one.lock('js:next', body)));
-        await body(lock);
-      }
-    });
-    await Promise.all(listeners);
-  }
-});
-
-test('a call that may deadlock warns of the option', async () => {
-  let waiting;
-  await one.lock('js:warning', async () => {
-    waiting = one.lock('js:warning', () => {});
-    for await (const [{ message }] of on(process, 'warning')) {
-      if (message.includes('js:warning')) return assert.match(message, /its own lock.*NestJS interceptor.*reentrant: true/);
-    }
-  });
-  await waiting;
+test('a call that fails does not stop its siblings', async () => {
+  const nested = (work) => one.lock('js:siblings', work, { reentrant: true });
+  const outcomes = await one.lock('js:siblings', () => Promise.allSettled([nested(assert.fail), nested(() => {})]));
+  assert.deepEqual(outcomes.map(({ status }) => status), ['rejected', 'fulfilled']);
 });
 
 test('a lock outlives the bodies that have joined it', async () => {
   let late;
-  const slow = () => one.lock('js:outlive', ({ signal }) => (late = sleep(200).then(() => signal.aborted)));
-  await one.lock('js:outlive', () => Promise.race([slow(), sleep(50)]));
+  const slow = ({ signal }) => (late = sleep(200).then(() => signal.aborted));
+  await one.lock('js:outlive', () => void one.lock('js:outlive', slow, { reentrant: true }));
   assert.equal(await late, false);
 });
 
@@ -336,12 +306,4 @@ test('a mistyped wait or key warns once', async () => {
 test('a lock with a mistyped ttl is released', async () => {
   await one.lock('js:ttl', () => {}, { ttl: '60000' });
   await assertFree('js:ttl');
-});
-
-test('a nested call that gives up early warns of the option too', async () => {
-  const warnings = await warningsOf(`
-    const nested = () => locks.lock('js:hidden', () => {}, { wait: 0 });
-    await locks.lock('js:hidden', () => new Promise((resolve) => nested().catch(() => resolve())));`);
-  assert.equal(warnings.length, 1);
-  assert.match(warnings[0], /its own lock on js:hidden.*reentrant: true/);
 });

@@ -20,7 +20,7 @@ export interface LockOptions {
   signal?: AbortSignal;
   /**
    * Whether this call joins the lock of a callback that has started it and holds the same keys, or waits like any other.
-   * A nested call that has it neither here nor on its client is deprecated.
+   * A nested call that has it neither here nor on its client is rejected, unless both locks are shared.
    */
   reentrant?: boolean;
 }

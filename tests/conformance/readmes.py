@@ -114,7 +114,6 @@ class Readmes(unittest.TestCase):
         self.shell(f"{TSC} --skipLibCheck --module nodenext --target es2022 example*.mts")
         for number, source in enumerate(sources):
             self.run_example(source, f"node example{number}.mjs")
-        # Before ES2017, TypeScript turns async functions into generators.
         shutil.copy(Path(__file__).with_name("commonjs.ts"), self.folder)
         self.shell(f"{TSC} --module commonjs --target es2016 --esModuleInterop commonjs.ts")
         self.assertEqual(self.shell("node commonjs.js"), "nested\n")
