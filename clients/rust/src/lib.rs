@@ -27,7 +27,7 @@
 //! # Features
 //!
 //! - `tls`: `rediss://`, with the provider that the program has selected for rustls.
-//! - `ring` (default): `rediss://`, with ring. Disable it in a program that uses rustls with another provider.
+//! - `ring`: `rediss://`, with ring, for a program that does not use rustls otherwise.
 
 mod client;
 mod connection;

@@ -14,7 +14,9 @@ pub(crate) struct TlsSource {}
 impl TlsSource {
     #[expect(clippy::unused_self, reason = "it has the signature of the real one")]
     pub(crate) fn tls_for(&mut self, _: &HashMap<String, String>) -> Result<Tls, Error> {
-        Err(Error::Invalid("rediss:// needs the feature `tls` or `ring` of redlock-proxy-client".to_owned()))
+        let advice = "rediss:// needs the feature `tls` or `ring`: run `cargo add redlock-proxy-client --features ring`, \
+                      or choose `tls` if the program uses rustls already";
+        Err(Error::Invalid(advice.to_owned()))
     }
 }
 

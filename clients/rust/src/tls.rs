@@ -98,8 +98,8 @@ fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
 
 #[cfg(not(feature = "ring"))]
 fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
-    const ADVICE: &str = "rediss:// needs a default provider of rustls: call CryptoProvider::install_default first, or \
-                          enable the feature `ring` of redlock-proxy-client";
+    const ADVICE: &str = "rediss:// needs a provider for rustls: run `cargo add redlock-proxy-client --features ring`, \
+                          or call CryptoProvider::install_default first if the program has a provider";
 
     // Only this function finds the provider that the program's features select, and it panics if there is none.
     #[allow(deprecated, reason = "its successor needs a provider")]

@@ -77,23 +77,13 @@ fn target_folder() -> &'static Path {
     Path::new(PROXY).ancestors().nth(2).expect("it is in a profile's folder")
 }
 
-/// Returns the options with which each of the README's ways adds the package.
-fn readme_options() -> String {
-    let readme = fs::read_to_string(format!("{ROOT}/clients/rust/README.md")).expect("it exists");
-    let ways =
-        ["cargo add redlock-proxy-client --git \"https://$REPOSITORY\"", "cargo add --path redlock-proxy-client-*/"];
-    let [first, second] = ways.map(|way| readme.lines().find_map(|line| line.strip_prefix(way)).expect(way));
-    assert_eq!(first, second);
-    first.to_owned()
-}
-
 /// With two providers, rustls has no default. This test builds nothing, since aws-lc-rs takes minutes.
 #[tokio::test]
-async fn the_readme_adds_no_provider_and_tls_is_optional() {
-    let features = Project::new(&readme_options()).await.rustls_features().await.expect("it has TLS");
-    assert!(!features.contains("ring") && !features.contains("aws"), "{features}");
+async fn tls_is_optional_and_adds_no_provider() {
+    assert_eq!(Project::new("").await.rustls_features().await, None);
 
-    assert_eq!(Project::new("--no-default-features").await.rustls_features().await, None);
+    let features = Project::new("--features tls").await.rustls_features().await.expect("it has TLS");
+    assert!(!features.contains("ring") && !features.contains("aws"), "{features}");
 }
 
 #[tokio::test]
@@ -107,18 +97,19 @@ async fn a_project_locks_with_each_choice_of_tls() {
     let program = target_folder().join("debug/guest-application").display().to_string();
     let run = async || run_program(&program, &urls, &[("SSL_CERT_FILE", &authority.ca_file())]).await;
 
-    // The default features are all that existing programs have.
-    Project::new("").await.cargo("build").await;
+    let project = Project::new("").await;
+    project.cargo("build").await;
+    let output = run().await;
+    assert_eq!(output.stdout, b"locked\n");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("redlock-proxy-client --features ring"), "{output:?}");
+
+    project.cargo("add redlock-proxy-client --features ring").await;
+    project.cargo("build").await;
     assert_eq!(run().await.stdout, b"locked\nlocked\n");
 
-    let project = Project::new(&readme_options()).await;
+    let project = Project::new("--features tls").await;
     project.cargo("add redis@1 --no-default-features --features tokio-rustls-comp").await;
     project.cargo("add rustls@0.23 --no-default-features --features ring").await;
     project.cargo("build --features own-tls").await;
     assert_eq!(run().await.stdout, b"locked\nlocked\n");
-
-    Project::new("--no-default-features").await.cargo("build").await;
-    let output = run().await;
-    assert_eq!(output.stdout, b"locked\n");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("needs the feature `tls`"), "{output:?}");
 }
