@@ -49,7 +49,7 @@ use redlock_proxy::coordinator::{
 use redlock_proxy::counters::{self as _, Counter as _, Counters as _, ErrorKind as _, Metric as _, MetricKind as _};
 use redlock_proxy::drain::{self as _, Drain as _};
 use redlock_proxy::entropy::{self as _, Entropy as _, SystemEntropy as _, token_checksum as _};
-use redlock_proxy::files::{self as _, Reloadable as _, Watched as _, When as _, decode as _, reload_loop as _};
+use redlock_proxy::files::{self as _, Reloadable as _, Watched as _, When as _, reload_loop as _};
 use redlock_proxy::latency::{
     self as _, Buckets as _, Coarse as _, Histogram as _, Latency as _, Percentiles as _, Scale as _,
 };
