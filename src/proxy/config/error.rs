@@ -7,6 +7,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use strsim::levenshtein;
+
 use super::Secret;
 use super::keys::{KEYS, Key, VARIABLE_PREFIX};
 use super::raw::Raw;
@@ -151,31 +153,11 @@ fn nearest(name: &str) -> Option<&'static Key> {
         let (_, own) = key.section_and_name();
         // The right name in the wrong section, or without its unit suffix, counts as one typo.
         let without_unit = own.strip_prefix(bare).is_some_and(|rest| matches!(rest, "_ms" | "_bytes"));
-        let by_name = if without_unit { 1 } else { edit_distance(bare, own) + usize::from(name != own) };
-        edit_distance(name, key.path).min(by_name)
+        let by_name = if without_unit { 1 } else { levenshtein(bare, own) + usize::from(name != own) };
+        levenshtein(name, key.path).min(by_name)
     };
     let (distance, key) = KEYS.iter().map(|&key| (distance(key), key)).min_by_key(|(distance, _)| *distance)?;
     (distance <= name.chars().count() / 3).then_some(key)
-}
-
-/// Returns the Levenshtein distance: the number of insertions, deletions and substitutions that turn `from` into `to`.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let to: Vec<char> = to.chars().collect();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (i, a) in from.chars().enumerate() {
-        let mut diagonal = i;
-        let mut left = i + 1;
-        for (cell, &b) in row.iter_mut().skip(1).zip(&to) {
-            let replaced = diagonal + usize::from(a != b);
-            diagonal = *cell;
-            left = replaced.min(*cell + 1).min(left + 1);
-            *cell = left;
-        }
-        if let Some(first) = row.first_mut() {
-            *first = i + 1;
-        }
-    }
-    row.last().copied().unwrap_or(0)
 }
 
 #[cfg(test)]

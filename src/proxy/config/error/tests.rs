@@ -27,12 +27,3 @@ fn kubernetes_variables_are_distinguished_from_typos() {
     }
     assert!(unknown_variable("REDLOCK_PROXY_LIMITS__CONECTIONS").contains("REDLOCK_PROXY_LIMITS__CONNECTIONS?"));
 }
-
-#[test]
-fn edits_are_counted() {
-    for (from, to, expected) in
-        [("", "", 0), ("", "abc", 3), ("abc", "", 3), ("abc", "abc", 0), ("kitten", "sitting", 3), ("ab", "ba", 2)]
-    {
-        assert_eq!(edit_distance(from, to), expected, "{from} to {to}");
-    }
-}
