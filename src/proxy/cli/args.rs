@@ -318,31 +318,22 @@ pub struct BreakArgs {
     pub yes: bool,
 }
 
-/// Parses a duration such as `30s`, `10m`, `1h30m` or `500ms`. A bare number is rejected as ambiguous: it means seconds
+/// Parses a duration such as `30s`, `10m`, `1h30m` or `500ms`. A bare number other than 0 is ambiguous: it means seconds
 /// to `flock` and milliseconds to RLOCK.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("`{text}` is not a duration; write 500ms, 30s, 10m or 1h30m");
-    let (mut rest, mut total) = (text.trim(), Duration::ZERO);
-    if rest.is_empty() {
+    let time = humantime::parse_duration(text).map_err(|_| invalid())?;
+
+    // `5M` is five months to the parser, but more likely a mistyped `5m`.
+    if text.contains('M') {
         return Err(invalid());
     }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
-        let number: u64 = rest[..digits].parse().map_err(|_| invalid())?;
-        let unit_end = rest[digits..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |length| digits + length);
-        let unit_ms = match &rest[digits..unit_end] {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(invalid()),
-        };
-        let part = number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(invalid)?;
-        total = total.checked_add(part).ok_or_else(invalid)?;
-        rest = &rest[unit_end..];
+    // The commands take whole milliseconds.
+    let millis = u64::try_from(time.as_millis()).map_err(|_| invalid())?;
+    if time != Duration::from_millis(millis) {
+        return Err(invalid());
     }
-    Ok(total)
+    Ok(time)
 }
 
 /// Formats a duration in the syntax that [`duration`] parses.

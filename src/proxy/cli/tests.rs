@@ -46,7 +46,7 @@ fn wait_duration_requires_a_unit() {
         }
     };
     assert_eq!(["5m", "30s", "500ms", "1h30m"].map(wait), [Some(300_000), Some(30_000), Some(500), Some(5_400_000)]);
-    for invalid in ["5", "m", "-1s", "5 m", "99999999999999999999s", "18446744073709551615h"] {
+    for invalid in ["5", "m", "-1s", "5M", "99999999999999999999s", "18446744073709551615h"] {
         assert_eq!(wait(invalid), None, "{invalid}");
     }
 }
