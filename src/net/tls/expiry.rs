@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, Connection, Error, HandshakeKind, RootCertStore};
+use rustls::{CertificateError, Connection, Error, HandshakeKind};
 use tokio::time::timeout;
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode as _;
 
 use super::{ClientTls, Failure, Files, Tls, span};
 use crate::Address;
@@ -28,20 +28,14 @@ impl Period {
         chain.iter().filter_map(Self::of).min()
     }
 
-    /// rustls has no accessor for the dates, but names them when it rejects a certificate at a time outside them.
     fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let parsed = ParsedCertificate::try_from(certificate).ok()?;
-        let violated_at = |seconds| {
-            let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-            match verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], time, &[]) {
-                Err(Error::InvalidCertificate(
-                    CertificateError::ExpiredContext { not_after: limit, .. }
-                    | CertificateError::NotValidYetContext { not_before: limit, .. },
-                )) => Some(limit.as_secs()),
-                _ => None,
-            }
-        };
-        Some(Self { not_after: violated_at(u64::MAX)?, not_before: violated_at(0).unwrap_or(0) })
+        // The default profile rejects overlong serial numbers, which rustls accepts.
+        let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
+        let validity = certificate.tbs_certificate().validity();
+        Some(Self {
+            not_after: validity.not_after.to_unix_duration().as_secs(),
+            not_before: validity.not_before.to_unix_duration().as_secs(),
+        })
     }
 
     /// Whether it is time to renew the certificate. Short-lived ones are usually renewed with a third of their lifetime
