@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 pub use self::text::{
-    affects_layout, decode, describe_invisible, escape_layout, is_invisible, parse_boolean, quote, read_text,
+    affects_layout, describe_invisible, escape_layout, is_invisible, parse_boolean, quote, read_text,
 };
 use crate::limits::FILES_POLL_INTERVAL;
 

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
+use encoding_rs::UTF_8;
 use redlock_resp::ReplyError;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -29,7 +30,7 @@ pub use self::expiry::{Certificate, Period};
 pub use self::fields::{FieldValue, TlsFields};
 use self::verifiers::{NoVerifier, Pinning};
 use crate::Address;
-use crate::files::{Reloadable, When, decode};
+use crate::files::{Reloadable, When};
 
 const LOG_TARGET: &str = "redlock_proxy::tls";
 
@@ -278,31 +279,38 @@ impl Files for ServerFiles {
     }
 }
 
+/// The advice for a file in which the PEM parser finds nothing.
+const NOT_PEM: &str = "Convert DER or PKCS #12 with openssl, and save text as UTF-8";
+
 /// Reads the certificates in a PEM file.
 fn certificates(field: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = read(field, path)?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    match certificates {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(file_error(field, path, "holds no certificate; it must begin with `-----BEGIN CERTIFICATE-----`")),
-        Err(error) => Err(file_error(field, path, format_args!("is not a PEM certificate file: {error}"))),
-    }
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let reason = match certificates {
+        Ok(certificates) if !certificates.is_empty() => return Ok(certificates),
+        Ok(_) => format!("holds no certificate; it must begin with `-----BEGIN CERTIFICATE-----`. {NOT_PEM}"),
+        Err(error) => format!("is not a PEM certificate file: {error}"),
+    };
+    Err(file_error(field, path, reason))
 }
 
-/// Reads a PEM file, and undoes what editors and copying do to one: UTF-16, byte-order marks, indentation, and files
-/// that were concatenated without a newline between them. The PEM parser would silently skip such a certificate.
-fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
+/// Reads a PEM file. Malformed text is no error, since the comments around the sections may be in any encoding.
+fn read(field: &'static str, path: &Path) -> Result<String, FileError> {
     let bytes =
         std::fs::read(path).map_err(|error| file_error(field, path, format_args!("cannot be read: {error}")))?;
-    // An ASN.1 sequence with a long length, which no text begins with.
-    if matches!(bytes.as_slice(), [0x30, 0x80..=0x84, ..]) {
-        let text = "is binary (DER or PKCS #12); export it as PEM (Base-64), or convert it with openssl";
-        return Err(file_error(field, path, text));
+    let (text, ..) = UTF_8.decode(&bytes);
+
+    // The parser would silently skip such a section, and so drop a part of a chain or a bundle.
+    let is_misplaced = |line: &str| line.find("-----BEGIN ").is_some_and(|at| at > 0) && !line.starts_with('#');
+    if let Some(index) = text.lines().position(|line| line.split('\r').any(is_misplaced)) {
+        let remedy = "remove the indentation or byte-order mark, or insert a line break";
+        return Err(file_error(
+            field,
+            path,
+            format_args!("has text before `-----BEGIN` in line {}; {remedy}", index + 1),
+        ));
     }
-    // The text around the PEM sections may be in any encoding.
-    let text = decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
-    let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
-    Ok(text.split(['\r', '\n']).flat_map(|line| line.trim().bytes().chain(*b"\n")).collect())
+    Ok(text.into_owned())
 }
 
 /// Reads a file of trusted certificates. Returns them as trust anchors, and also unchanged.
@@ -334,8 +342,9 @@ fn identity(
     key: &Path,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), FileError> {
     let chain = certificates("cert_file", certificate)?;
-    let secret = PrivateKeyDer::from_pem_slice(&read("key_file", key)?).map_err(|_| {
-        file_error("key_file", key, "holds no private key; it must be a PEM file with an unencrypted key")
+    let secret = PrivateKeyDer::from_pem_slice(read("key_file", key)?.as_bytes()).map_err(|_| {
+        let reason = format!("holds no private key; it must be a PEM file with an unencrypted key. {NOT_PEM}");
+        file_error("key_file", key, reason)
     })?;
     Ok((chain, secret))
 }

@@ -1,24 +1,35 @@
-use super::*;
+use super::text::decode;
+
+const TEXT: &str = "attempts: 3 # süß\n";
+
+fn utf16(order: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    TEXT.encode_utf16().flat_map(order).collect()
+}
 
 #[test]
-fn common_editor_encodings_are_decoded() {
-    let text = "attempts: 3 # süß\n";
-    let units: Vec<u16> = text.encode_utf16().collect();
-    let bytes = |order: fn(u16) -> [u8; 2]| units.iter().copied().flat_map(order).collect::<Vec<u8>>();
-    let (little, big) = (bytes(u16::to_le_bytes), bytes(u16::to_be_bytes));
+fn a_byte_order_mark_selects_the_encoding() {
     for bytes in [
-        text.as_bytes().to_vec(),
-        [b"\xef\xbb\xbf", text.as_bytes()].concat(),
-        [b"\xff\xfe", little.as_slice()].concat(),
-        [b"\xfe\xff", big.as_slice()].concat(),
-        little,
-        big,
+        TEXT.as_bytes().to_vec(),
+        [b"\xef\xbb\xbf", TEXT.as_bytes()].concat(),
+        [b"\xff\xfe".to_vec(), utf16(u16::to_le_bytes)].concat(),
+        [b"\xfe\xff".to_vec(), utf16(u16::to_be_bytes)].concat(),
     ] {
-        assert_eq!(decode(bytes.clone()).as_deref(), Ok(text), "{bytes:x?}");
+        assert_eq!(decode(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
     }
-    assert_eq!(decode(Vec::new()).as_deref(), Ok(""));
-    let refused = |bytes: &[u8]| decode(bytes.to_vec()).expect_err("no text");
-    assert_eq!(refused(b"a: 1\nb: caf\xe9\n").0, Some(2));
-    assert!(refused(b"\xff\xfea\0b").1.contains("cut off"));
-    assert!(refused(b"\xff\xfe\0\0a\0\0\0").1.contains("UTF-32"));
+    assert_eq!(decode(b"").as_deref(), Ok(""));
+}
+
+#[test]
+fn other_encodings_are_refused_with_line_and_cause() {
+    for (bytes, expected_line, cause) in [
+        (b"a: 1\nb: caf\xe9\n".as_slice(), 2, "is not UTF-8"),
+        (b"\xff\xfea\0b", 1, "is not UTF-16LE"),
+        (b"\xff\xfe\0\0a\0\0\0", 1, "UTF-32"),
+        (b"p\0w\0", 1, "without a byte-order mark"),
+        (&utf16(u16::to_be_bytes), 1, "without a byte-order mark"),
+    ] {
+        let (line, reason) = decode(bytes).expect_err("it is not text");
+        assert_eq!(line, Some(expected_line), "{bytes:x?}");
+        assert!(reason.contains(cause) && reason.ends_with("save it as UTF-8"), "{reason}");
+    }
 }

@@ -6,6 +6,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use encoding_rs::UTF_8;
+
 use crate::limits::CONFIG_FILE_BYTES;
 
 /// Reads a text file of at most `CONFIG_FILE_BYTES`. The error has the offending line, if any, and the reason.
@@ -17,40 +19,24 @@ pub fn read_text(path: &Path) -> Result<String, (Option<usize>, String)> {
     if bytes.len() > CONFIG_FILE_BYTES {
         return Err((None, format!("is larger than {CONFIG_FILE_BYTES} bytes")));
     }
-    decode(bytes)
+    decode(&bytes)
 }
 
-/// Decodes a text file as editors, spreadsheets and shells save it: UTF-8 or UTF-16, with or without a byte-order mark.
-/// The error has the line of the first invalid byte, if known, and a message with the fix.
-pub fn decode(bytes: Vec<u8>) -> Result<String, (Option<usize>, String)> {
-    match bytes.as_slice() {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err((None, "is UTF-32; save it as UTF-8".to_owned())),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        // Without a byte-order mark, assume that the first character is ASCII. In UTF-16, one of its two bytes is zero.
-        [1..=0x7f, 0, ..] => utf16(&bytes, u16::from_le_bytes),
-        [0, 1..=0x7f, ..] => utf16(&bytes, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] => utf8(text.to_vec()),
-        _ => utf8(bytes),
+/// Decodes UTF-8, or the encoding that a byte-order mark names. The error has the offending line, and the remedy.
+pub(super) fn decode(bytes: &[u8]) -> Result<String, (Option<usize>, String)> {
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    let line_of = |c: char| text.lines().position(|line| line.contains(c)).map(|index| index + 1);
+
+    // NUL is valid UTF-8, so such a file would yield a wrong password instead of an error.
+    if let Some(line) = line_of('\0') {
+        let reason = "has NUL bytes, like UTF-32 or UTF-16 without a byte-order mark; save it as UTF-8";
+        return Err((Some(line), reason.to_owned()));
     }
-}
-
-fn utf8(bytes: Vec<u8>) -> Result<String, (Option<usize>, String)> {
-    String::from_utf8(bytes).map_err(|error| {
-        let before = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-        let line = before.filter(|&&byte| byte == b'\n').count() + 1;
-        (Some(line), "is not UTF-8, perhaps an older encoding; save it as UTF-8".to_owned())
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, (Option<usize>, String)> {
-    let (units, rest) = bytes.as_chunks::<2>();
-    let text = if rest.is_empty() {
-        String::from_utf16(&units.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-    } else {
-        None
-    };
-    text.ok_or_else(|| (None, "looks like UTF-16 and is cut off or damaged; save it as UTF-8".to_owned()))
+    if is_malformed {
+        let reason = format!("is not {}, but damaged or in another encoding; save it as UTF-8", encoding.name());
+        return Err((line_of(char::REPLACEMENT_CHARACTER), reason));
+    }
+    Ok(text.into_owned())
 }
 
 /// Quotes `text` for the configuration file: in double quotes, with escapes, and with each `$` doubled.

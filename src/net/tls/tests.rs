@@ -53,7 +53,7 @@ fn a_file_that_never_loaded_fails_every_time() {
     }
 }
 
-/// Returns `text` as editors, shells and copying leave it.
+/// Returns `text` as editors and shells save it.
 fn saved_forms(text: &str) -> Vec<Vec<u8>> {
     let windows = text.replace('\n', "\r\n");
     let utf16 = |order: fn(u16) -> [u8; 2]| format!("\u{feff}{windows}").encode_utf16().flat_map(order).collect();
@@ -62,9 +62,9 @@ fn saved_forms(text: &str) -> Vec<Vec<u8>> {
         utf16(u16::to_le_bytes),
         utf16(u16::to_be_bytes),
         text.replace('\n', "\r").into(),
-        format!("  {}", text.replace('\n', " \t\n\u{a0} ")).into(),
-        text.replace("-----\n-----BEGIN", "----------BEGIN").trim_end().into(),
-        text.replace("-----BEGIN", "\u{feff}-----BEGIN").into(),
+        text.replace('\n', " \n").into(),
+        text.trim_end().into(),
+        format!("# {}\n{text}", text.replace('\n', "\n# ")).into(),
         [b"subject=M\xfcller\n", text.as_bytes()].concat(),
     ]
 }
@@ -83,9 +83,29 @@ fn pem_files_are_read_as_editors_save_them() {
         fs::write(chain_file, chain).and_then(|()| fs::write(key_file, key)).expect("written");
         assert_eq!(identity(chain_file, key_file).as_ref(), Ok(&expected), "form {number}");
     }
-    fs::write(chain_file, &expected.0[0]).expect("written");
-    let error = certificates("ca_file", chain_file).expect_err("it is not PEM");
-    assert!(error.to_string().contains("is binary (DER or PKCS #12)"), "{error}");
+}
+
+#[test]
+fn a_pem_file_with_a_skipped_section_is_refused() {
+    let authority = Authority::new();
+    let path = PathBuf::from(authority.ca_file());
+    let text = fs::read_to_string(&path).expect("it was written");
+    let der = certificates("ca_file", &path).expect("it is valid")[0].to_vec();
+    let last = text.lines().count();
+    let misplaced = |line: usize| format!("has text before `-----BEGIN` in line {line};");
+
+    for (bytes, cause) in [
+        (format!("  {}", text.replace('\n', "\n  ")).into(), misplaced(1)),
+        (format!("{}{text}", text.trim_end()).into(), misplaced(last)),
+        (format!("\u{feff}{text}\u{feff}{text}").into(), misplaced(last + 1)),
+        (format!("{text}{}", &text[..100]).into(), "is not a PEM certificate file".to_owned()),
+        (text.encode_utf16().flat_map(u16::to_le_bytes).collect(), "save text as UTF-8".to_owned()),
+        (der, "Convert DER".to_owned()),
+    ] {
+        fs::write(&path, bytes).expect("written");
+        let error = certificates("ca_file", &path).expect_err(&cause);
+        assert!(error.to_string().contains(&cause), "{error}");
+    }
 }
 
 /// Connects in memory, for long enough to deliver the server's tickets.
