@@ -104,6 +104,8 @@ pub enum Exit {
         expiry: Moment,
     },
     TookOver,
+    /// Its request cannot succeed, although others may. A retry must not get ahead of them again.
+    Failed,
     TimedOut,
     Cancelled,
 }
@@ -330,7 +332,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         match exit {
             Exit::TimedOut if waiter.rank.listed.owner.is_some() => self.linger(id),
             Exit::TimedOut | Exit::Cancelled => self.remove(id, QUEUE_POSITION_TTL),
-            Exit::Granted { .. } | Exit::TookOver => self.remove(id, Duration::ZERO),
+            Exit::Granted { .. } | Exit::TookOver | Exit::Failed => self.remove(id, Duration::ZERO),
         }
     }
 

@@ -29,7 +29,7 @@ use crate::lock::queue::JoinError;
 /// The result of a wait.
 pub(crate) enum Waited {
     Won(Attempt),
-    /// The wait timed out. The reply is the error of the last attempt on the lock, or else null.
+    /// The wait timed out, or cannot succeed. The reply is the error of the last attempt on the lock, or else null.
     Expired(Option<NoQuorum>),
     /// The client disconnected, or its connection is about to be closed. It is unknown whether it would have acquired
     /// the lock in time.

@@ -1,10 +1,12 @@
-//! How quickly the head of a queue finds its lock free. A test on real servers cannot measure that to the millisecond.
+//! How quickly the head of a queue finds its lock free, or makes way. A test on real servers cannot measure that to the
+//! millisecond.
 
 use super::{HOLDER, ONCE, expect};
-use crate::clients::{Client, Ending};
-use crate::hosts::{ABC, P1};
-use crate::schedule::Event::{self, Call, DenyNotices, Run};
-use crate::schedule::{Ms, Schedule};
+use crate::clients::{Client, Ending, Kind};
+use crate::hosts::{ABC, P1, PROXIES};
+use crate::oracles::{Key, Reply, Request};
+use crate::schedule::Event::{self, Call, DenyNotices, Isolate, Run, Slow, Step};
+use crate::schedule::{EVER, Ms, Schedule};
 
 const WAITER: Client = Client { wait: 30_000, ..ONCE };
 
@@ -81,5 +83,58 @@ fn a_wait_ends_soon_behind_an_rmlock_that_is_taken_over() {
     for seed in 0..8 {
         let schedule = Schedule::new(3_000, holds.clone()).and([(70, Run(Client { proxy: 1, wait: 300, ..ONCE }))]);
         expect(&schedule.with(|it| it.seed = seed), |world| world.requests().all(|it| it.answered - it.asked < 530));
+    }
+}
+
+fn has_failed(request: &Request) -> bool {
+    matches!(request.reply, Reply::Error(_))
+}
+
+/// The `mistaken` waiter fails, and the `others`, which ask one at a time while it would still wait, are granted.
+#[track_caller]
+fn assert_fails_alone(mistaken: Client, round_trip: Ms, others: &[Client]) {
+    let kind = mistaken.kind;
+    let mut schedule = Schedule::new(60_000, [(0, Slow(PROXIES, ABC, round_trip - 2, EVER)), (10_000, Run(mistaken))]);
+    for (number, other) in (1..).zip(others) {
+        schedule.events.push((10_000 + number * 2_000.max(6 * round_trip), Run(Client { kind, ..*other })));
+    }
+    expect(&schedule, |world| {
+        world.requests().all(|it| if it.client.ttl == mistaken.ttl { has_failed(it) } else { it.is_granted() })
+    });
+}
+
+#[test]
+fn a_waiter_whose_ttl_is_below_the_round_trip_fails_alone() {
+    let mistaken = Client { ttl: 10, ..WAITER };
+    let kinds = [Kind::Plain, Kind::Fenced, Kind::Shared, Kind::Permit].map(|kind| Client { kind, ..mistaken });
+    let others = [ONCE, WAITER, Client { proxy: 1, ..ONCE }, Client { proxy: 1, ..WAITER }];
+
+    for client in kinds.into_iter().chain([Client { more_locks: 1, ..mistaken }, Client { owner: Some(1), ..mistaken }])
+    {
+        assert_fails_alone(client, 20, &others);
+    }
+    assert_fails_alone(Client { ttl: 700, ..mistaken }, 1_000, &[WAITER]);
+}
+
+#[test]
+fn a_waiter_with_a_short_ttl_keeps_its_place_through_a_stall() {
+    for stall in [300, 2_000] {
+        let events = [(2_000, Isolate(ABC, stall)), (2_010, Run(Client { ttl: 100, ..WAITER })), (2_020, Run(WAITER))];
+        expect(&Schedule::new(10_000, events), |world| world.held() == 2 && world.granted_at(0) < world.granted_at(1));
+    }
+}
+
+/// The step holds every grant back for longer than the first waiter's ttl. Its own withdrawals must not wake it.
+#[test]
+fn a_waiter_whose_ttl_is_below_the_delay_of_grants_fails_alone() {
+    for kind in [Kind::Plain, Kind::Shared] {
+        let events =
+            [(9_111, Step(ABC, 1_500)), (9_486, Run(Client { kind, ttl: 1_500, ..WAITER })), (9_500, Run(WAITER))];
+        expect(&Schedule::new(15_000, events).with(|it| it.max_ttl = 3_000), |world| {
+            let records = world.ledger.locks[&Key::of(0)].all_records().filter(|it| it.from < world.healed_at);
+            world.requests().next().is_some_and(has_failed)
+                && world.granted_at(1).is_some_and(|at| at < 11_100)
+                && records.count() <= 3 * 3
+        });
     }
 }

@@ -111,6 +111,22 @@ async fn a_wait_is_granted_with_a_round_trip_of_a_second() {
     assert!(locked.status.success(), "{locked:?}");
 }
 
+#[tokio::test]
+async fn a_waiter_whose_ttl_is_below_the_round_trip_fails_alone() {
+    let sites = sites(2).await;
+    let proxies = &sites.proxies;
+    let holder = Contender::holder(&proxies[0], PLAIN, "job").await;
+    let mut mistaken = proxies[0].connect().await;
+    mistaken.send(&["RLOCK", "job", "10", "WAIT", LONGEST_TTL]).await;
+    let mut next = Contender::waiter(&proxies[0], PLAIN, "job").await;
+
+    holder.release().await;
+    assert!(next.is_granted().await);
+    next.release().await;
+    assert!(mistaken.read_reply().await.is_error_with("NOQUORUM"));
+    Contender::holder(&proxies[1], PLAIN, "job").await.release().await;
+}
+
 /// A refused attempt would occupy the primary that lacks the record for a round trip, and the next follows it at once.
 async fn assert_repaired_among_rivals(rival_sites: [usize; 4]) {
     let (sites, refusals) = (sites(3).await, Cell::new(0));

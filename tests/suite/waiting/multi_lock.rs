@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use support::{Kind, Value, unique_key};
+use support::{Fleet, Kind, Value, unique_key};
 use tokio::task::JoinSet;
 
 use super::{LONG, Pair, queued, release};
-use crate::common::{LONGEST_TTL, Lock, granted, no_primary_holds, quit};
+use crate::common::{LONGEST_TTL, Lock, granted, no_primary_holds, patient, quit, start};
 
 #[tokio::test]
 async fn rmlock_wait_is_granted_when_all_locks_are_free() {
@@ -70,6 +70,21 @@ async fn overlapping_waits_never_deadlock() {
     for key in &keys {
         no_primary_holds(pair.fleet, key).await;
     }
+}
+
+/// The primaries deny the proxy one of the keys.
+#[tokio::test]
+async fn rmlock_waiter_that_fails_on_one_key_leaves_the_other_to_others() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    for server in fleet.iter() {
+        let user = ["ACL", "SETUSER", "proxy", "on", ">secret", "~redlock-proxy:*", "~open", "&*", "+@all"];
+        assert_eq!(server.command(&user).await, Value::ok());
+    }
+    let proxy = start(patient(fleet.iter().map(|server| format!("redis://proxy:secret@{}", server.address())))).await;
+
+    let reply = proxy.command(&["RMLOCK", "2", "open", "denied", LONGEST_TTL, "WAIT", LONG]).await;
+    assert!(reply.is_error_with("NOQUORUM"), "{reply:?}");
+    granted(&proxy.command(&["RLOCK", "open", LONGEST_TTL, "WAIT", LONG]).await);
 }
 
 #[tokio::test]

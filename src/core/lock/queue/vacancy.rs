@@ -29,7 +29,7 @@ pub enum Finding<E> {
         by: Option<HeldBy>,
         expiry: Option<Moment>,
     },
-    /// There was no quorum.
+    /// There was no quorum, and would be none for any other request.
     Failed(E),
 }
 

@@ -81,7 +81,7 @@ impl Coordinator {
         self.queues.change(|queues| queues.handle_probe(&access.name(&key), finding));
     }
 
-    async fn read_holder(&self, key: &Resource, access: Access) -> Result<Option<HeldBy>, NoQuorum> {
+    pub(super) async fn read_holder(&self, key: &Resource, access: Access) -> Result<Option<HeldBy>, NoQuorum> {
         self.enter(&ClientPresence::default(), std::slice::from_ref(key)).await?;
         if let Access::Permit(permits) = access {
             return Ok((self.unheld_permits(key, permits).await? == 0).then_some(HeldBy::Permits));

@@ -5,7 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Waited;
 use super::findings::{Finding, exit_with, refusals};
@@ -14,8 +15,9 @@ use crate::coordinator::acquire::contest::{Contest, Rounds};
 use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
-use crate::limits::QUEUE_RETRY_MAX;
+use crate::limits::{QUEUE_RETRY_MAX, ROUND_MAX_DURATION};
 use crate::lock::queue::{Exit, HeldBy, JoinError, Step};
+use crate::lock::{AcquireVerdict, Outlook};
 
 /// Its future is kept small, since thousands may be pending: every step but sleeping is boxed.
 pub(super) struct Waiter<'a> {
@@ -29,8 +31,20 @@ pub(super) struct Waiter<'a> {
     /// Whether its owner may already hold the lock, for all that the rounds so far have shown.
     may_hold: bool,
     has_met_holder: bool,
+    /// Whether its last attempt has failed where another request might have succeeded.
+    has_failed_alone: bool,
     contest: Option<Box<Contest>>,
     backoff: Option<Box<MembershipBackoff>>,
+}
+
+/// Why an attempt has had no quorum.
+enum Cause {
+    /// A change of the members, which takes a few round trips.
+    Transient,
+    /// Any request would fail. So the queue passes the error on to the others, and spares the primaries their attempts.
+    Outage,
+    /// Its ttl, its fencing number, its take-over or one of its keys. Other requests may succeed.
+    Request,
 }
 
 impl<'a> Waiter<'a> {
@@ -48,6 +62,7 @@ impl<'a> Waiter<'a> {
             is_first: true,
             may_hold: request.successor().is_some(),
             has_met_holder: false,
+            has_failed_alone: false,
             contest: None,
             backoff: None,
             request,
@@ -159,9 +174,22 @@ impl<'a> Waiter<'a> {
             () = self.client.wait_cancelled(), if !is_first => return Break(Waited::Abandoned),
         };
 
+        let had_failed_alone = std::mem::take(&mut self.has_failed_alone);
         let findings = match decided {
             Decided::Granted(attempt) => return Break(self.win(attempt)),
-            Decided::Unsettled(_, reason) => Box::pin(self.fail(reason)).await,
+            Decided::Unsettled(verdict, reason) => match Box::pin(self.cause(verdict, &reason, &rounds)).await {
+                Cause::Transient => self.for_each_key(Finding::Free),
+                Cause::Outage => self.for_each_key(Finding::Failed(reason)),
+                Cause::Request if had_failed_alone => {
+                    self.position.leave(&Exit::Failed);
+                    return Break(Waited::Expired(Some(reason)));
+                }
+                // Once may be a stall of this process.
+                Cause::Request => {
+                    self.has_failed_alone = true;
+                    self.for_each_key(Finding::Free)
+                }
+            },
             Decided::Split(_) if !rounds.iter().any(|round| round.is_held()) => Box::pin(self.settle(&rounds)).await,
             refused => {
                 // The waiters ahead may be gone, and a rival on a quorum may yet fail on another key.
@@ -215,9 +243,38 @@ impl<'a> Waiter<'a> {
         refusals(rounds)
     }
 
-    async fn fail(&mut self, reason: NoQuorum) -> Vec<Finding> {
-        let is_retried = reason.is_transient() && self.backoff.get_or_insert_default().pause().await;
-        self.for_each_key(if is_retried { Finding::Free } else { Finding::Failed(reason) })
+    async fn cause(&mut self, verdict: AcquireVerdict, reason: &NoQuorum, rounds: &Rounds) -> Cause {
+        if reason.is_transient() && self.backoff.get_or_insert_default().pause().await {
+            return Cause::Transient;
+        }
+
+        let may_others_succeed = match (verdict, reason.outlook()) {
+            (AcquireVerdict::TooLate, _) => true,
+            (_, Outlook::Stall) => self.is_ttl_too_short().await,
+            (_, Outlook::Outage | Outlook::Lasting) => self.has_quorum_answered(rounds).await,
+        };
+        if may_others_succeed { Cause::Request } else { Cause::Outage }
+    }
+
+    /// Whether the votes have timed out only because an attempt awaits none beyond its ttl.
+    async fn is_ttl_too_short(&self) -> bool {
+        let Self { coordinator, request, .. } = self;
+        let patience = coordinator.vote_timeout(request);
+        let ttl = request.ttl.as_duration();
+        if patience <= coordinator.round_trip() && ttl <= ROUND_MAX_DURATION {
+            return true;
+        }
+
+        // The read waits for as long as a request with a longer ttl would.
+        patience < coordinator.rules.node_timeout
+            && coordinator.read_holder(request.resource(), request.kind.into()).await.is_ok()
+    }
+
+    /// Whether a quorum has voted on any of the keys.
+    async fn has_quorum_answered(&self, rounds: &Rounds) -> bool {
+        // The first key that fails decides the attempt.
+        let _ = timeout(self.coordinator.round_trip(), join_all(rounds.iter().map(|round| round.complete()))).await;
+        rounds.iter().any(|round| round.report().0.len() >= round.quorum.needed())
     }
 
     /// If it is overdue, or has no reason for null so far, it ends as a request without WAIT would in its place.
