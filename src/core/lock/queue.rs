@@ -174,8 +174,8 @@ impl Step {
 }
 
 impl<W: Clone> Waiter<W> {
-    fn reserved(&self) -> &[Name] {
-        &self.names[self.turns.reserved(self.names.len())]
+    fn reserved(&self) -> impl Iterator<Item = &Name> {
+        self.turns.reserved().select(self.names.iter())
     }
 
     fn wake(&mut self, woken: &mut Vec<W>) {
@@ -270,6 +270,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         };
         self.waiters.insert(rank.id, waiter);
         self.reserve(rank.id);
+        if keys.len() > 1 {
+            self.avoid_cooldowns(rank.id);
+        }
         Ok(rank.id)
     }
 
@@ -290,10 +293,16 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     /// Handles what a refused attempt or a read has found, for each key.
     pub fn handle_findings(&mut self, id: WaiterId, findings: Vec<Finding<E>>) {
+        if self.waiters.get(&id).is_some_and(|waiter| self.is_passing(waiter)) {
+            let unused = self.found_free_in_vain(id, &findings);
+            self.start_cooldowns(&unused);
+        }
+
+        let has_cooldown = self.waiters.get(&id).is_some_and(|waiter| self.has_cooldown(&waiter.names));
         let Some(waiter) = self.waiters.get_mut(&id) else { return };
         let State::InFlight(began) = core::mem::replace(&mut waiter.state, State::Awake) else { return };
         if waiter.names.len() > 1 {
-            let turn_end = waiter.turns.handle_findings(&findings, &self.context);
+            let turn_end = waiter.turns.handle_findings(&findings, has_cooldown, &self.context);
             self.timers.extend(turn_end.map(|at| (at, Timer::Waiter(id))));
         }
 
@@ -387,11 +396,11 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         self.by_owner.range(places).filter_map(|(_, (_, id))| self.waiters.get(id))
     }
 
-    fn lines_of<'a>(&'a self, names: &'a [Name]) -> impl Iterator<Item = &'a Line<E>> {
-        names.iter().filter_map(|name| Some(&**self.lines.get(name)?))
+    fn lines_of<'a>(&'a self, names: impl IntoIterator<Item = &'a Name>) -> impl Iterator<Item = &'a Line<E>> {
+        names.into_iter().filter_map(|name| Some(&**self.lines.get(name)?))
     }
 
-    /// The rule of who may attempt. The worst prospect among a waiter's keys decides.
+    /// The rule of who may attempt.
     fn step_of(&self, waiter: &Waiter<W>) -> Step {
         if self.context.is_closed {
             return Step::Closed;
@@ -402,7 +411,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         let prospect = |name| self.prospect(name, waiter.rank);
         let is_single = waiter.names.len() == 1;
 
-        match waiter.reserved().iter().map(prospect).max().unwrap_or(Prospect::Held) {
+        match waiter.turns.prospect(waiter.reserved().map(prospect)).unwrap_or(Prospect::Held) {
             Prospect::Behind | Prospect::Held => Step::Sleep,
             Prospect::Paused => Step::Pause,
             Prospect::Free(ahead) if is_single || self.may_attempt_all(waiter) => Step::Attempt(ahead),
@@ -420,25 +429,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         let is_free = |name| matches!(self.prospect(name, waiter.rank), Prospect::Free(_));
         let awaits_readers = waiter.rank.listed.access.conflicts_with(Access::Shared)
             && self.lines_of(waiter.reserved()).any(|line| line.vacancy.has_readers());
-        waiter.names.iter().all(is_free) && !awaits_readers
-    }
-
-    /// Makes a waiter for several keys whose turn is over wait for one key that blocks it.
-    fn step_back(&mut self, id: WaiterId) {
-        let Some(key) = self.waiters.get(&id).and_then(|waiter| self.key_to_step_back_to(waiter)) else { return };
-        let Some(waiter) = self.waiters.get_mut(&id) else { return };
-        waiter.turns.wait_for(key);
-
-        let names = Arc::clone(&waiter.names);
-        self.reserve(id);
-        self.sync_all(&names);
-    }
-
-    fn key_to_step_back_to(&self, waiter: &Waiter<W>) -> Option<usize> {
-        if waiter.names.len() == 1 || !waiter.turns.is_over(self.context.now) {
-            return None;
-        }
-        waiter.names.iter().position(|name| self.prospect(name, waiter.rank).is_blocked())
+        waiter.names.iter().all(is_free) && !awaits_readers && !self.must_read_first(waiter)
     }
 
     fn sleep(&mut self, id: WaiterId, step: Step) -> Step {
@@ -446,7 +437,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         waiter.state = State::Asleep;
 
         let names = Arc::clone(&waiter.names);
-        for name in &names[waiter.turns.reserved(names.len())] {
+        for name in waiter.turns.reserved().select(names.iter()) {
             let Some(line) = self.lines.get_mut(name) else { continue };
             line.announce(&self.context);
             self.timers.extend(
@@ -491,11 +482,11 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         let Some(waiter) = self.waiters.get(&id) else { return };
         let listed =
             Listed { is_lingering: matches!(waiter.state, State::Overdue | State::Lingering(_)), ..waiter.rank.listed };
-        let reserved = waiter.turns.reserved(waiter.names.len());
+        let reserved = waiter.turns.reserved();
 
         for (key, name) in waiter.names.iter().enumerate() {
             let Some(line) = self.lines.get_mut(name) else { continue };
-            if reserved.contains(&key) {
+            if reserved.contains(key) {
                 line.insert(Rank { listed, id });
             } else {
                 line.remove(waiter.rank);
@@ -506,6 +497,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     /// Its owner's next request gets its place for `kept_for`.
     fn remove(&mut self, id: WaiterId, kept_for: Duration) {
         let Some(waiter) = self.waiters.remove(&id) else { return };
+        let unused = self.kept_free_by(&waiter);
         for name in waiter.names.iter() {
             if let Some(line) = self.lines.get_mut(name) {
                 line.users -= 1;
@@ -522,6 +514,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         if is_news && let Some(departure) = record_departure(&mut self.lines, &waiter, kept_for, &mut self.context) {
             self.handle_departure(departure);
         }
+        self.start_cooldowns(&unused);
         self.sync_all(&waiter.names);
     }
 
@@ -640,7 +633,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
         for waiter in front.filter_map(|id| self.waiters.get(&id)).filter(|it| it.state == State::Asleep) {
             let step = self.step_of(waiter);
-            if step.uses_primaries() || self.key_to_step_back_to(waiter).is_some() {
+            if step.uses_primaries() || self.keys_to_step_back_to(waiter).is_some() {
                 ready.push(waiter.rank.id);
             }
             // What stops this waiter stops those behind it, and one poll serves them all.

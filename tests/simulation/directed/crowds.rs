@@ -196,6 +196,91 @@ fn an_rmlock_that_repeats_a_short_wait_gets_busy_keys() {
     }
 }
 
+/// Returns a world in which `transfers` need the `taken` key in vain, and `single` keeps asking for another of theirs.
+fn blocked_transfers(round_trip: Ms, taken: Client, transfers: (Client, Ms), single: Client) -> Schedule {
+    let size = if taken.repeats > 0 { 20 } else { 1 };
+    let opener = Client { lock: single.lock, hold: (START + 1_500, START + 1_500), ..ONCE };
+    let events = [
+        (0, RunCrowd(Crowd { client: taken, size, arrivals: Arrivals::Every(0, 0) })),
+        (0, Run(opener)),
+        stream(transfers.0, START..END, transfers.1),
+        (START, Run(Client { seed: 10_000, proxy: 1, ..single })),
+    ];
+    sites(round_trip, events)
+}
+
+#[track_caller]
+fn assert_singles_are_served(schedule: &Schedule) {
+    let world = play(schedule);
+    let singles = asked_since(&world, START).filter(|it| it.client.seed == 10_000);
+    let grants = singles.filter(|it| it.is_granted()).count();
+    assert!(grants >= 8, "{grants} grants in\n{schedule}");
+}
+
+#[test]
+fn rmlocks_that_wait_for_a_taken_key_leave_their_free_key_to_others() {
+    let transfer = Client { more_locks: 1, owner: None, wait: 5_000, ..REQUEST };
+    let holder = Client { lock: 1, ..HOLDER };
+    let cases = [
+        (holder, transfer, 0),
+        (Client { lock: 0, ..holder }, transfer, 1),
+        (Client { lock: 2, ..holder }, Client { more_locks: 2, ..transfer }, 0),
+        (Client { lock: 2, ..holder }, Client { more_locks: 2, ..transfer }, 1),
+        (holder, Client { kind: Kind::Shared, ..transfer }, 0),
+        (Client { kind: Kind::Shared, ..holder }, transfer, 0),
+        (Client { more_locks: 1, ..holder }, transfer, 0),
+        (Client { wait: 30_000, hold: (500, 500), repeats: 1_000, ..holder }, transfer, 0),
+    ];
+
+    for (taken, transfer, lock) in cases {
+        for (round_trip, interval, wait) in [(2, 125, 0), (2, 125, 1_000), (60, 50, 0), (60, 50, 1_000)] {
+            let single = Client { lock, wait, ..POLLER };
+            assert_singles_are_served(&blocked_transfers(round_trip, taken, (transfer, interval), single));
+        }
+    }
+}
+
+/// Each is first for less time than a turn, or even an attempt, takes.
+#[track_caller]
+fn assert_leave_their_free_key(client: Client) {
+    for (round_trip, interval, wait) in [(2, 20, 0), (2, 100, 300), (60, 20, 0), (60, 20, 300), (60, 100, 0)] {
+        let transfers = (Client { more_locks: 1, ..client }, interval);
+        let single = Client { wait, ..POLLER };
+        assert_singles_are_served(&blocked_transfers(round_trip, Client { lock: 1, ..HOLDER }, transfers, single));
+    }
+}
+
+#[test]
+fn rmlocks_that_time_out_on_a_taken_key_leave_their_free_key_to_others() {
+    assert_leave_their_free_key(REQUEST);
+    assert_leave_their_free_key(Client { owner: None, ..REQUEST });
+}
+
+#[test]
+fn rmlocks_that_hardly_wait_for_a_taken_key_leave_their_free_key_to_others() {
+    assert_leave_their_free_key(Client { wait: 100, ..REQUEST });
+    assert_leave_their_free_key(Client { wait: 30, owner: None, ..REQUEST });
+}
+
+#[test]
+fn rmlocks_that_disconnect_before_a_taken_key_leave_their_free_key_to_others() {
+    assert_leave_their_free_key(QUITTER);
+}
+
+/// The keys are never free together for as long as a turn may last, until the turns have shifted their holds.
+#[test]
+fn an_rmlock_gets_keys_with_long_holds_and_keeps_none_free_for_long() {
+    let worker = Client { wait: 60_000, hold: (8_000, 8_000), repeats: 1_000, ..ONCE };
+    let pair = |lock| RunCrowd(Crowd { client: Client { lock, ..worker }, size: 2, arrivals: Arrivals::Every(0, 0) });
+    let events = [(0, pair(0)), (4_000, pair(1)), (START, Run(Client { more_locks: 1, wait: 90_000, ..ONCE }))];
+
+    for round_trip in [2, 60] {
+        let world = play(&Schedule { length: 90_000, ..sites(round_trip, events.clone()) });
+        let is_served = |it: &Request| it.client.more_locks > 0 && it.is_granted() && it.answered < world.healed_at;
+        assert!(world.requests().any(is_served), "{round_trip} ms");
+    }
+}
+
 #[test]
 fn a_distant_dead_proxys_waiter_causes_no_null() {
     let events = [

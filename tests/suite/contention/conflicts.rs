@@ -30,6 +30,28 @@ async fn a_waiting_rmlock_leaves_its_free_key_and_the_permits_to_others() {
     }
 }
 
+/// Each of them needs another held key. One turn after another would outlast the wait for the key that they share.
+#[tokio::test]
+async fn a_crowd_of_waiting_rmlocks_leaves_its_free_key_to_others() {
+    const CROWD: usize = 60;
+    let mut sites = one_site().await;
+    sites.add_proxies(PROXY, 2, |options| options).await;
+    let opener = Contender::holder(&sites.proxies[0], PLAIN, "free").await;
+    let mut crowd = Vec::new();
+    for number in 0..CROWD {
+        let (proxy, held) = (&sites.proxies[number % 2], number.to_string());
+        granted(&proxy.command(&["RLOCK", &held, LONGEST_TTL]).await);
+        crowd.push(Contender::waiter(proxy, &format!("RMLOCK 2 KEY {held} 60000"), "free").await);
+    }
+    counted(&sites.proxies[1], "free", "all_waiters", CROWD).await;
+
+    opener.release().await;
+    granted(&sites.proxies[1].command(&["RLOCK", "free", LONGEST_TTL, "WAIT", "10000"]).await);
+    for proxy in &sites.proxies {
+        assert_eq!(proxy.counter("waiters").await, CROWD as u64 / 2);
+    }
+}
+
 /// Each attempt would block the free key for a round trip, and a stream of them would pass for holders.
 #[tokio::test]
 async fn refused_rmlocks_stop_writing_to_their_free_key() {

@@ -251,13 +251,16 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
         notice.departures.iter().for_each(|departure| line.note_departure(*departure, self.context.now));
         if notice.is_held || notice.has_granted {
-            line.stall.reset();
+            line.note_progress(self.context.now);
         }
         if notice.is_held && !name.is_semaphore {
             line.handle_remote_grant(&mut self.context);
         }
         for departure in &notice.departures {
             self.handle_departure(*departure);
+        }
+        if notice.starts_cooldown {
+            self.handle_cooldowns(core::slice::from_ref(name));
         }
         self.sync(name);
     }

@@ -58,6 +58,8 @@ pub(super) struct Line<E> {
     pub(super) idle_since: u64,
     /// Until then, no key is kept free for a lingering `RMLOCK` between its turns.
     pub(super) expects_retries_from: Moment,
+    /// Until then, the lock allows no [turn](super::turns).
+    pub(super) cooldown_until: Moment,
     pub(super) vacancy: Vacancy<E>,
     pub(super) stall: Stall,
     /// Whether a waiter has turned out to need its place for longer than one attempt.
@@ -85,6 +87,7 @@ impl<E> Default for Line<E> {
             lingering: BTreeSet::new(),
             idle_since: 0,
             expects_retries_from: Moment::from_micros(0),
+            cooldown_until: Moment::from_micros(0),
             vacancy: Vacancy::default(),
             stall: Stall::default(),
             is_settled: false,
@@ -154,6 +157,10 @@ impl<E: Clone> Line<E> {
         places
             .take_while(move |(_, it)| core::mem::replace(&mut is_open, it.access != Access::Exclusive))
             .map(|(it, _)| it.1)
+    }
+
+    pub(super) fn waiters(&self) -> impl Iterator<Item = WaiterId> {
+        self.places.keys().map(|(_, id)| *id)
     }
 
     pub(super) fn head(&self) -> Option<Rank> {
@@ -238,11 +245,17 @@ impl<E: Clone> Line<E> {
 
     pub(super) fn handle_grant(&mut self, holder: &SeenHolder, expiry: Moment, context: &mut Context) {
         self.is_settled = true;
-        self.stall.reset();
+        self.note_progress(context.now);
         self.vacancy.handle_grant(Some(holder), expiry, context);
         if let Some(remote) = &mut self.remote {
             remote.handle_grant(&holder.by);
         }
+    }
+
+    /// Records that a waiter of any proxy has got the lock.
+    pub(super) fn note_progress(&mut self, now: Moment) {
+        self.stall.reset();
+        self.cooldown_until = now;
     }
 
     /// Begins a pause, and returns true, if waiters of which this proxy does not know should get a chance first.

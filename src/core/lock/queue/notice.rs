@@ -60,6 +60,8 @@ pub struct QueueNotice {
     pub is_held: bool,
     /// One has got the lock or a permit, in any mode. Proxies of 0.8 or older do not say so.
     pub has_granted: bool,
+    /// A waiter for several keys has kept the lock free in vain. Proxies of 0.9 or older ignore this.
+    pub starts_cooldown: bool,
     pub is_semaphore: bool,
     pub roll_call: Option<RollCall>,
     /// The sender may have missed notices, and asks the first proxy for all listings and kept positions.
@@ -89,6 +91,7 @@ impl QueueNotice {
             round_trip: Duration::from_micros(micros).min(ROUND_MAX_DURATION),
             is_held: flags & 1 != 0,
             has_granted: flags & 32 != 0,
+            starts_cooldown: flags & 64 != 0,
             is_semaphore: flags & 8 != 0,
             roll_call: (flags & 2 != 0).then_some(if flags & 16 == 0 { RollCall::Ahead } else { RollCall::All }),
             wants_summary: flags & 4 != 0,
@@ -147,7 +150,8 @@ impl fmt::Display for QueueNotice {
             | u8::from(self.wants_summary) << 2
             | u8::from(self.is_semaphore) << 3
             | u8::from(self.roll_call == Some(RollCall::All)) << 4
-            | u8::from(self.has_granted) << 5;
+            | u8::from(self.has_granted) << 5
+            | u8::from(self.starts_cooldown) << 6;
         write!(f, "{flags:x},{:x};{}", self.round_trip.as_micros(), self.listing)?;
         self.relayed.iter().try_for_each(|listing| write!(f, "/{listing}"))?;
         f.write_str(";")?;

@@ -211,6 +211,12 @@ impl Roster {
     /// Records that a waiter of this proxy has been served, in any mode.
     pub(super) fn note_served(&mut self) {
         self.next.has_granted = true;
+        self.next.starts_cooldown = false;
+    }
+
+    pub(super) fn announce_cooldown(&mut self) {
+        self.next.starts_cooldown = true;
+        self.owe(Owed::Answer);
     }
 
     /// Records a release through any proxy.

@@ -17,6 +17,8 @@ use crate::lock::{Arrival, Moment};
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 /// Two do only if both find no record: the first may find a holder that expires just before the second.
 const PROBES_NEEDED: u32 = 3;
+/// By then a waiter has passed, unless the youngest ones need another key that is blocked.
+const PROBES_UNTIL_COOLDOWN: u32 = PROBES_NEEDED + 2;
 /// A waiter that is this much younger than the first has the time for an attempt.
 const AMPLE_LEAD: Duration = Duration::from_millis(500);
 
@@ -83,12 +85,15 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         // The records of abandoned attempts come and go, so only the same one twice shows a holder.
         let is_held = holder.as_ref().zip(last.holder.as_ref()).is_some_and(|(it, before)| it.is_same(before));
         let has_stayed_free = last.probes > 0 && last.holder.is_none() && holder.is_none();
-        let probes = if has_stayed_free { PROBES_NEEDED } else { last.probes + 1 };
+        let probes = (last.probes + 1).max(if has_stayed_free { PROBES_NEEDED } else { 0 });
 
         let new_front = line.earliest_arrival(now).filter(|front| *front > last.front);
         if let Some(front) = new_front.filter(|_| !is_held) {
             let probe_at = now.after(PROBE_PAUSE + round_trip);
             line.stall.watch = Some(Watch { probes, probe_at, holder, front, ..last });
+            if probes >= PROBES_UNTIL_COOLDOWN {
+                self.start_cooldowns(core::slice::from_ref(name));
+            }
         }
         self.sync(name);
     }

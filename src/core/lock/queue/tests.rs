@@ -128,14 +128,21 @@ fn waiter_of_0_7_is_ahead_in_both_lines_and_counted_once() {
 }
 
 #[test]
-fn turns_double_and_reserve_nothing_in_between() {
+fn turns_double_up_to_a_limit_and_reserve_nothing_in_between() {
     let mut queues = queues(0);
     let id = queues.join(&[key(0), key(1)], Access::Exclusive, None, 0).expect("room");
     let is_reserved =
         |queues: &Numbered, number| queues.obstacle(&[key(number)], Rank::last(Access::Shared)) != Obstacle::None;
 
     // Whenever one key comes to it, the other is held.
-    for (free, end_ms) in [(1, 0), (0, 250), (1, 750), (0, 1_750)] {
+    for (free, end_ms) in [(1, 0), (0, 250), (1, 750), (0, 1_750), (1, 3_450)] {
+        if end_ms > 0 {
+            // A grant ends the cooldown that follows the previous turn.
+            let other = queues.join(&[key(1 - free)], Access::Exclusive, None, 1).expect("room");
+            let holder =
+                SeenHolder { by: HeldBy::Record("holder".into()), since: Moment::from_micros(0), is_exact: true };
+            queues.leave(other, &Exit::Granted { holder, expiry: Moment::END });
+        }
         queues.handle_release(&Access::Exclusive.name(&key(free)));
         assert_eq!(queues.poll_step(id, true), Step::Attempt(0));
         queues.handle_findings(id, (0..2).map(|it| if it == free { Finding::Free } else { held() }).collect());
@@ -146,6 +153,40 @@ fn turns_double_and_reserve_nothing_in_between() {
             assert_eq!((is_reserved(&queues, free), is_reserved(&queues, 1 - free)), (ms < end_ms, true));
         }
     }
+}
+
+/// Each waiter needs key 0 and a held key of its own, so none learns anything from another's findings.
+#[test]
+fn one_turn_in_vain_clears_a_line_of_its_waiters_for_several_keys() {
+    let mut queues = queues(0);
+    let ids = [1, 2, 3].map(|own| queues.join(&[key(0), key(own)], Access::Exclusive, None, own).expect("room"));
+    let step = |queues: &mut Numbered, id, first| {
+        let step = queues.poll_step(id, true);
+        if step.uses_primaries() {
+            queues.handle_findings(id, vec![first, held()]);
+        }
+        step
+    };
+    assert_eq!(ids.map(|id| step(&mut queues, id, held())), [Step::Attempt(0), Step::Sleep, Step::Sleep]);
+
+    queues.handle_release(&Access::Exclusive.name(&key(0)));
+    assert_eq!(step(&mut queues, ids[0], Finding::Free), Step::Attempt(0));
+    queues.set_time(Moment::from_micros(250_000));
+    let is_announced = |chore: &Chore| match chore {
+        Chore::Publish(lock, it) => {
+            *lock == key(0) && QueueNotice::parse(&it.to_string()).expect("its format").starts_cooldown
+        }
+        _ => false,
+    };
+    assert!(queues.handle_timeout(true).iter().any(is_announced));
+
+    let late = queues.join(&[key(0), key(4)], Access::Exclusive, None, 4).expect("room");
+    for id in [ids[1], ids[2], late] {
+        assert_eq!(queues.obstacle(&[key(0)], Rank::last(Access::Exclusive)), Obstacle::None);
+        assert_eq!(step(&mut queues, id, Finding::Free), Step::Read);
+        assert_eq!(queues.poll_step(id, true), Step::Sleep);
+    }
+    assert_eq!(queues.obstacle(&[key(0)], Rank::last(Access::Exclusive)), Obstacle::None);
 }
 
 #[test]

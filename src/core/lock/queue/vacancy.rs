@@ -269,6 +269,12 @@ impl<E> Vacancy<E> {
     }
 }
 
+impl<E> Finding<E> {
+    pub(super) fn has_holder(&self) -> bool {
+        matches!(self, Self::Held { by: Some(_), .. })
+    }
+}
+
 impl HeldBy {
     /// Returns whether both describe the same acquisition, although a renewal may have rewritten the record.
     pub(super) fn is_same(&self, other: &Self) -> bool {

@@ -91,6 +91,10 @@ impl<'a> Waiter<'a> {
                 {
                     Box::pin(self.read()).await
                 }
+                // An attempt that fails on one key occupies the others, and a crowd's attempts would never leave them free.
+                Step::Attempt(_) if self.request.is_multi_key() && self.coordinator.reads_first(self.request) => {
+                    Box::pin(self.read()).await
+                }
                 Step::Attempt(reserved) | Step::Poll(reserved) => Box::pin(self.attempt(reserved)).await,
                 Step::TakeOver => Box::pin(self.take_over()).await,
                 Step::Pause if self.is_first => {
@@ -289,7 +293,7 @@ impl<'a> Waiter<'a> {
         let has_reason = self.has_reason();
         let is_overdue = self.coordinator.can_admit_immediately()
             && self.coordinator.queues.change(|queues| queues.handle_deadline(id));
-        if has_reason && !is_overdue {
+        if has_reason && (!is_overdue || self.finds_key_held().await) {
             return self.expire(None);
         }
 
@@ -299,6 +303,16 @@ impl<'a> Waiter<'a> {
             Decided::Held | Decided::Split(_) => self.expire(None),
             Decided::Unsettled(_, reason) => self.expire((!has_reason).then_some(reason)),
         }
+    }
+
+    /// Reads the keys of a waiter for several. The queues learn which of them it has kept free in vain.
+    async fn finds_key_held(&self) -> bool {
+        if !self.request.is_multi_key() {
+            return false;
+        }
+
+        let findings = self.coordinator.read_findings(self.request).await;
+        self.coordinator.queues.change(|queues| queues.handle_last_findings(self.position.id, &findings))
     }
 
     fn expire(&mut self, failure: Option<NoQuorum>) -> Waited {
