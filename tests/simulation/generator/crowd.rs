@@ -14,12 +14,14 @@ const DURATION: Ms = 9_000;
 
 type Load = fn(&mut Schedule, &mut Random);
 
-/// Changes the load of a third of the routine worlds.
+/// Changes the load of two fifths of the routine worlds.
 pub(super) fn enlarge(schedule: &mut Schedule) {
     let random = &mut Random::stream(schedule.setup.seed, 10);
     if random.percent(33) {
         let loads: [(usize, Load); 4] = [(50, crowd), (5, pipelines), (1, many_holders), (4, long_outage)];
         weighted(random, &loads)(schedule, random);
+    } else if random.percent(10) {
+        blocked_transfers(schedule, random);
     }
 }
 
@@ -30,11 +32,15 @@ fn clear(schedule: &mut Schedule, at: Ms) {
     schedule.length = DURATION;
 }
 
-fn crowd(schedule: &mut Schedule, random: &mut Random) {
+fn prepare_for_crowd(schedule: &mut Schedule, random: &mut Random) {
     clear(schedule, random.between(500, DURATION / 2));
     let setup = &mut schedule.setup;
     setup.proxies.resize(weighted(random, &[(8, 3), (2, 8), (1, 24)]), setup.proxies[0]);
     setup.round_trip = random.pick(&[setup.round_trip, setup.round_trip, (2, 60), (40, 60)]);
+}
+
+fn crowd(schedule: &mut Schedule, random: &mut Random) {
+    prepare_for_crowd(schedule, random);
 
     let client = rival(random);
     let kinds = if client.kind == Kind::Shared { vec![Kind::Shared, Kind::Plain] } else { vec![client.kind; 2] };
@@ -54,6 +60,45 @@ fn crowd(schedule: &mut Schedule, random: &mut Random) {
         let slow = Client { wait, ttl: 0, hold: (2_000, 2_500), ending: Ending::Release, ..client };
         let size = if client.kind == Kind::Permit { client.permits().into() } else { 1 };
         schedule.events.insert(0, (0, Event::RunCrowd(Crowd { client: slow, size, arrivals: Arrivals::Every(0, 0) })));
+    }
+}
+
+/// A crowd of `RMLOCK`s waits for a key that stays taken. A few clients want another of its keys, which is held only at first.
+fn blocked_transfers(schedule: &mut Schedule, random: &mut Random) {
+    prepare_for_crowd(schedule, random);
+    let client = Client { ttl: 30_000, hold: (5, 30), ..Client::default() };
+    let more_locks = random.pick(&[1, 1, 2]);
+    let (free, taken) = random.pick(&[(0, more_locks), (0, more_locks), (more_locks, 0)]);
+
+    let holder = Client { seed: 1, lock: taken, wait: 20_000, hold: (EVER, EVER), ..client };
+    let (blocker, size) = random.pick(&[
+        (holder, 1),
+        (Client { kind: Kind::Shared, ..holder }, 2),
+        (Client { more_locks: usize::from(taken > 0), ..holder }, 1),
+        (Client { hold: (300, 600), repeats: 1_000, ..holder }, 12),
+    ]);
+    let opener = Client { seed: 100, lock: free, hold: (1_000, 2_500), ..client };
+    schedule.events.push((0, Event::RunCrowd(Crowd { client: blocker, size, arrivals: Arrivals::Every(0, 0) })));
+    schedule.events.push((0, Event::Run(opener)));
+
+    for first in [100_000, 200_000] {
+        let transfer = Client {
+            seed: first as u64,
+            kind: weighted(random, &[(5, Kind::Plain), (1, Kind::Shared)]),
+            more_locks,
+            owner: random.percent(50).then_some(first),
+            wait: random.pick(&[300, 1_000, 2_500, 5_000]),
+            ..client
+        };
+        let quitter = Client { wait: 20_000, patience: Some(1_500), gives_up: true, ..transfer };
+        let transfer = weighted(random, &[(5, transfer), (1, quitter)]);
+        schedule.events.push((300, Event::RunCrowd(requests(transfer, random))));
+    }
+
+    for proxy in 0..random.pick(&[1, 2]) {
+        let wait = random.pick(&[0, 0, 300, 1_000, 5_000]);
+        let single = Client { seed: 200 + proxy as u64, proxy, lock: free, wait, ..client };
+        schedule.events.push((500, Event::Run(Client { repeats: 1_000, pause: (50, 500), ..single })));
     }
 }
 

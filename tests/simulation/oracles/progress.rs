@@ -1,12 +1,12 @@
 //! "A lock that clients keep asking for does not stay free for 3 s, whoever is first in its queue."
 //!
-//! This counts grants, and knows nothing of queues. Locks that `RMLOCK`s join count as one, since a waiter for several
-//! keys may keep one free while another is held.
+//! This counts grants, and knows nothing of queues. An `RMLOCK` can be served only if all its keys are free, so for it the
+//! locks that `RMLOCK`s join count as one. For a request with one key, only that key counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Excuse, Oracle, Reply, Request};
-use crate::clients::{Ending, Kind};
+use crate::clients::{Client, Ending, Kind};
 use crate::schedule::Ms;
 use crate::world::World;
 
@@ -23,6 +23,15 @@ enum Change {
     StoppedAsking,
 }
 
+/// A lock, a semaphore, or locks that count as one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Wanted {
+    /// The first and the last.
+    locks: (usize, usize),
+    /// How many holders leave nothing of it free.
+    capacity: u16,
+}
+
 impl World {
     /// Runs at the end, when it is known for how long each grant was held.
     pub(super) fn check_progress(&mut self) {
@@ -31,14 +40,12 @@ impl World {
         }
 
         let now = self.now;
-        let joined = self.joined_locks();
-        for ((lock, capacity), changes) in self.changes_by_lock(&joined) {
+        for (Wanted { locks: (first, last), capacity }, changes) in self.changes_by_lock() {
             for (from, until) in vacancies(changes, capacity) {
                 self.now = until;
-                let mut locks = (lock..).take_while(|it| *it == lock || joined.contains(it));
-                let excuse = locks.any(|lock| self.has_orphan(lock, from)).then_some(Excuse::Orphan);
+                let excuse = (first..=last).any(|lock| self.has_orphan(lock, from)).then_some(Excuse::Orphan);
                 let what = format!("no client has got the free lock for {} ms", until - from);
-                self.judge(Oracle::Progress, Some(lock), excuse, what);
+                self.judge(Oracle::Progress, Some(first), excuse, what);
             }
         }
         self.now = now;
@@ -53,27 +60,27 @@ impl World {
         self.answered_requests().flat_map(|it| it.client.locks().skip(1)).collect()
     }
 
-    /// The key is a lock's number, and how many holders leave nothing of it free.
-    fn changes_by_lock(&self, joined: &BTreeSet<usize>) -> BTreeMap<(usize, u16), Vec<(Ms, Change)>> {
+    fn changes_by_lock(&self) -> BTreeMap<Wanted, Vec<(Ms, Change)>> {
+        let joined = self.joined_locks();
         let mut by_lock = BTreeMap::<_, Vec<_>>::new();
 
         for request @ Request { client, asked, answered, .. } in self.answered_requests() {
-            let key = match client.kind {
-                Kind::Permit => (client.lock, client.permits()),
-                _ => ((0..=client.lock).rfind(|lock| !joined.contains(lock)).unwrap_or(0), 1),
-            };
-            let changes = by_lock.entry(key).or_default();
+            let has_failed = self.processes[request.process].has_failed(*asked, *answered);
+            let stopped = if request.is_granted() { *answered } else { answered + LONGEST_PAUSE };
 
-            if let Reply::Granted(grant) = request.reply {
-                changes.extend([(*answered, Change::Granted), (self.freed_at(grant).max(*answered), Change::Freed)]);
-            }
-            if !self.processes[request.process].has_failed(*asked, *answered) {
-                let stopped = if request.is_granted() { *answered } else { answered + LONGEST_PAUSE };
-                changes.extend([
-                    (*asked, Change::Asked),
-                    (*answered, Change::Answered),
-                    (stopped, Change::StoppedAsking),
-                ]);
+            for wanted in Wanted::touched_by(client, &joined) {
+                let changes = by_lock.entry(wanted).or_default();
+                if let Reply::Granted(grant) = request.reply {
+                    let freed = self.freed_at(grant).max(*answered);
+                    changes.extend([(*answered, Change::Granted), (freed, Change::Freed)]);
+                }
+                if wanted.suffices_for(client) && !has_failed {
+                    changes.extend([
+                        (*asked, Change::Asked),
+                        (*answered, Change::Answered),
+                        (stopped, Change::StoppedAsking),
+                    ]);
+                }
             }
         }
         by_lock
@@ -90,6 +97,24 @@ impl World {
         let is_left = quits && records.clone().any(|it| it.is_from("take_over"));
         let released = grant.ended.filter(|_| !is_left);
         released.unwrap_or_else(|| records.map(|it| it.until).fold(grant.ended.unwrap_or(grant.until), Ms::max))
+    }
+}
+
+impl Wanted {
+    /// Returns each of the client's locks, and the group to which they are joined.
+    fn touched_by(client: &Client, joined: &BTreeSet<usize>) -> BTreeSet<Self> {
+        if client.kind == Kind::Permit {
+            return [Self { locks: (client.lock, client.lock), capacity: client.permits() }].into();
+        }
+
+        let first = (0..=client.lock).rfind(|lock| !joined.contains(lock)).unwrap_or(0);
+        let last = (client.lock + 1..).take_while(|lock| joined.contains(lock)).last().unwrap_or(client.lock);
+        let each = client.locks().map(|lock| (lock, lock));
+        each.chain([(first, last)]).map(|locks| Self { locks, capacity: 1 }).collect()
+    }
+
+    fn suffices_for(self, client: &Client) -> bool {
+        client.locks().all(|lock| (self.locks.0..=self.locks.1).contains(&lock))
     }
 }
 
