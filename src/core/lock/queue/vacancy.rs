@@ -29,7 +29,7 @@ pub enum Finding<E> {
         by: Option<HeldBy>,
         expiry: Option<Moment>,
     },
-    /// There was no quorum.
+    /// There was no quorum, and would be none for any other request.
     Failed(E),
 }
 
@@ -266,6 +266,12 @@ impl<E> Vacancy<E> {
             interval = 2 * BLIND_PAUSE;
         }
         context.now.after(interval / 2 + context.jitter(interval / 2))
+    }
+}
+
+impl<E> Finding<E> {
+    pub(super) fn has_holder(&self) -> bool {
+        matches!(self, Self::Held { by: Some(_), .. })
     }
 }
 
