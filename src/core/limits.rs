@@ -107,9 +107,6 @@ pub const QUEUE_RETRY_FIRST: Duration = Duration::from_millis(100);
 pub const QUEUE_RETRY_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of locks for which a proxy remembers that another proxy waits.
 pub const REMOTE_WAITER_LOCKS: usize = 65_536;
-/// For one lock, the maximum number of other proxies that this proxy remembers as having a client that waits for
-/// exclusive access and is blocked by shared holders.
-pub const REMOTE_WRITERS: usize = 64;
 /// After this many grants in a row, a queue may pause for waiters that take no part in it.
 pub const CONSECUTIVE_GRANTS: u32 = 16;
 /// The longest silence of the proxy with a lock's first waiter.

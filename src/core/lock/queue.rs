@@ -39,7 +39,6 @@ pub use self::line::Obstacle;
 use self::line::{Line, Place, Prospect};
 use self::notice::Departure;
 pub use self::notice::{Listed, OwnerHash, QueueNotice};
-pub use self::outsiders::{CURRENT_PROXIES, OlderNotice};
 use self::served::Served;
 use self::turns::Turns;
 pub use self::vacancy::{Finding, HeldBy, SeenHolder};
@@ -457,7 +456,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         let Some(waiter) = self.waiters.get_mut(&id) else { return step };
         let mut is_paused = false;
         for name in waiter.reserved() {
-            is_paused |= self.lines.get_mut(name).is_some_and(|line| line.pause_if_due(name, &self.context));
+            is_paused |= self.lines.get_mut(name).is_some_and(|line| line.pause_if_due(&self.context));
         }
         if is_paused {
             return self.sleep(id, Step::Pause);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::coordinator::Coordinator;
-use crate::lock::queue::{CURRENT_PROXIES, Name};
+use crate::lock::queue::Name;
 use crate::lock::{NodeId, Resource, SafetyBounds};
 use crate::primary::operation::Announce;
 use crate::primary::{Notice, NoticeKind};
@@ -63,12 +63,7 @@ impl Coordinator {
     }
 
     pub(super) fn notice(&self, kind: NoticeKind, resource: &Resource) -> Notice {
-        let is_for_older = matches!(kind, NoticeKind::Waiting | NoticeKind::KeptOut | NoticeKind::LetIn);
-        Notice {
-            kind,
-            sender: if is_for_older { CURRENT_PROXIES } else { self.rules.sender },
-            resource: resource.clone(),
-        }
+        Notice { kind, sender: self.rules.sender, resource: resource.clone() }
     }
 
     pub(super) fn announce(&self, node: NodeId, notice: &Notice, payload: Bytes) {

@@ -19,7 +19,7 @@ async fn release_through_one_proxy_wakes_the_others_queue() {
             let lock = granted(&holder.call(&["RLOCK", &key, LONGEST_TTL]).await);
             let notices = watches[holding].counter("notices_received").await;
             let mut waiter = queued(&pair.proxies[waiting], &mut watches[waiting], 0, &key, &[]).await;
-            // Wait until the holder's proxy has received the "waiting" notice from every primary.
+            // Wait until the holder's proxy has received the `queue` notice from every primary.
             watches[holding].until_field("notices_received", |now| now >= notices + 3).await;
             let reported = watches[waiting].counter("notices_received").await;
             release(&mut holder, &key, &lock).await;
@@ -51,9 +51,8 @@ async fn release_without_waiters_publishes_nothing() {
     for node in &nodes {
         let published = node.commands_named("PUBLISH");
         // An empty message only tests the permission to publish.
-        let is_expected = |notice: String| {
-            notice.is_empty() || ["1 waiting ", "1 queue:", "1 alive:"].iter().any(|it| notice.starts_with(it))
-        };
+        let is_expected =
+            |notice: String| notice.is_empty() || ["1 queue:", "1 alive:"].iter().any(|it| notice.starts_with(it));
         assert!(published.iter().all(|command| is_expected(command.argument(2))), "{published:?}");
     }
 }
@@ -74,7 +73,8 @@ async fn key_prefix_separates_the_notices_of_two_sets() {
         let published = &node.wait_for("PUBLISH", 2).await[1];
         assert_eq!(published.argument(1), "blue:redlock-proxy:released");
         let notice = published.argument(2);
-        let sender = notice.strip_prefix("1 waiting ").and_then(|rest| rest.strip_suffix(" a job"));
+        let words = notice.strip_prefix("1 queue:").and_then(|rest| rest.strip_suffix(" a job"));
+        let sender = words.and_then(|words| words.split(' ').nth(1));
         assert!(sender.is_some_and(|sender| sender.len() == 16), "{notice}");
         let subscribed = node.wait_for("SUBSCRIBE", 1).await;
         assert_eq!(subscribed[0].argument(1), "blue:redlock-proxy:released");

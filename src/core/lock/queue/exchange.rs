@@ -1,6 +1,7 @@
 //! The queues' timers, and their exchange of notices with other proxies.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -9,7 +10,6 @@ use bytes::Bytes;
 use super::access::{Access, Name};
 use super::heartbeat::{Heartbeat, Senders};
 use super::notice::{Listed, QueueNotice};
-use super::outsiders::{CURRENT_PROXIES, OlderNotice, RemoteWaiters};
 use super::remote::Remote;
 use super::{Queues, Timer};
 use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_LOCKS, REMOTE_WAITER_TTL};
@@ -29,9 +29,9 @@ pub enum Chore {
     /// Ask this proxy to send all its listings again.
     AskToResend(u64),
     ReportRelease(Resource),
-    TellOlder(Resource, OlderNotice),
-    /// Store or renew a writer's sign, until it is [let in](OlderNotice::LetIn).
+    /// Store or renew a writer's sign.
     PutUpSign(Resource),
+    TakeDownSign(Resource),
     /// Read these locks, and [report](Queues::handle_idle_poll) each.
     PollIdle(Vec<Resource>),
     /// Read this lock or semaphore, and [report](Queues::handle_probe) who has it.
@@ -51,7 +51,8 @@ pub(super) struct Context {
     pub(super) is_closed: bool,
     pub(super) sender: u64,
     pub(super) senders: Senders,
-    pub(super) older: RemoteWaiters,
+    /// The locks that have a writer's sign, and when it was found. Later readers let that writer go first.
+    pub(super) signs: BTreeMap<Resource, Arrival>,
     pub(super) chores: Vec<Chore>,
     needed: usize,
     /// The primaries on which this proxy is subscribed, and since when on any.
@@ -104,31 +105,24 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     /// Decides who is next when this proxy releases a lock. Returns whether other proxies must be told.
     pub fn before_release(&mut self, name: &Name) -> bool {
-        let has_older = self.context.has_older_waiters(name);
-        let Some(line) = self.lines.get_mut(name) else { return has_older };
+        let Some(line) = self.lines.get_mut(name) else { return false };
 
         let candidate = line.head().filter(|head| {
             let is_single = || self.waiters.get(&head.id).is_some_and(|waiter| waiter.names.len() == 1);
-            head.listed.access == Access::Exclusive && !head.listed.is_lingering && !has_older && is_single()
+            head.listed.access == Access::Exclusive && !head.listed.is_lingering && is_single()
         });
         let next = candidate.map(|head| head.id);
-        line.remote.as_mut().is_some_and(|remote| remote.before_release(next, self.context.now)) || has_older
+        line.remote.as_mut().is_some_and(|remote| remote.before_release(next, self.context.now))
     }
 
     pub fn handle_notice(&mut self, resource: &Resource, notice: &QueueNotice) {
         self.observe(notice.listing.time);
 
         let Context { senders, now, .. } = &mut self.context;
+        senders.handle_notice(notice.listing.sender, notice.sequence, notice.listing.time, *now);
+
         let [lock, semaphore] = Name::both(resource);
-        if let Some(sequence) = notice.sequence {
-            senders.handle_notice(notice.listing.sender, sequence, notice.listing.time, *now);
-            self.handle_listing(if notice.is_semaphore { &semaphore } else { &lock }, notice);
-        } else {
-            // 0.7 does not say which of the two its waiters want.
-            self.handle_older_proxy();
-            self.handle_listing(&lock, notice);
-            self.handle_listing(&semaphore, &notice.clone().of_semaphore());
-        }
+        self.handle_listing(if notice.is_semaphore { &semaphore } else { &lock }, notice);
     }
 
     pub fn handle_heartbeat(&mut self, sender: u64, beat: Heartbeat) {
@@ -161,26 +155,14 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         }
     }
 
-    /// Handles a notice of 0.6 or older, or a writer's sign.
-    pub fn handle_older_notice(&mut self, resource: &Resource, notice: OlderNotice, sender: u64, node: NodeId) {
-        if sender != CURRENT_PROXIES {
-            self.handle_older_proxy();
-        }
-        self.context.start_ticking();
+    pub fn handle_sign_found(&mut self, resource: &Resource) {
+        let found_at = self.context.arrival();
+        self.context.signs.insert(resource.clone(), found_at);
+    }
 
-        let position = self.context.arrival().0;
-        let enough = self.context.enough();
-        let Context { older, now, .. } = &mut self.context;
-        match notice {
-            OlderNotice::Waiting => older.note(resource.clone(), *now),
-            OlderNotice::KeptOut => {
-                older.record_blocked_writer(resource.clone(), (sender, node), position, enough, *now);
-            }
-            OlderNotice::LetIn => {
-                older.remove_blocked_writer(resource, (sender, node));
-                self.handle_release(&Access::Shared.name(resource));
-            }
-        }
+    pub fn handle_sign_gone(&mut self, resource: &Resource) {
+        self.context.signs.remove(resource);
+        self.handle_release(&Access::Shared.name(resource));
     }
 
     /// `record` is the one that a quorum has.
@@ -233,19 +215,13 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         }
     }
 
-    fn handle_older_proxy(&mut self) {
-        if self.context.senders.handle_older(self.context.now) {
-            self.sync_where(|line, _| line.head().is_some());
-        }
-    }
-
     fn handle_listing(&mut self, name: &Name, notice: &QueueNotice) {
         if self.lines.len() >= REMOTE_WAITER_LOCKS + self.awaited && !self.lines.contains_key(name) {
             return;
         }
         let line = self.lines.entry(name.clone()).or_default();
         let remote = line.remote.get_or_insert_with(|| Box::new(Remote::new(&mut self.context)));
-        if !remote.handle_notice(name, notice, &self.context) {
+        if !remote.handle_notice(notice, &self.context) {
             return;
         }
 
@@ -304,7 +280,6 @@ impl<W: Clone, E: Clone> Queues<W, E> {
     }
 
     fn sweep(&mut self) {
-        self.context.older.sweep(self.context.now);
         self.context.senders.sweep(self.context.now);
         self.sync_where(|line, context| {
             line.remote.take_if(|remote| !remote.roster.sweep(&mut context.senders, context.now));
@@ -324,7 +299,7 @@ impl Context {
             is_closed: false,
             sender,
             senders: Senders::default(),
-            older: RemoteWaiters::new(),
+            signs: BTreeMap::new(),
             chores: Vec::new(),
             needed,
             subscribed: NodeSet::EMPTY,
@@ -380,17 +355,13 @@ impl Context {
         !self.is_heard() && self.senders.is_any_heard(self.now)
     }
 
-    pub(super) fn has_older_waiters(&self, name: &Name) -> bool {
-        self.older.has_waiters_for(&name.resource, self.now)
-    }
-
-    pub(super) fn has_older_writer_before(&self, name: &Name, request: Listed) -> bool {
+    pub(super) fn has_sign_before(&self, name: &Name, request: Listed) -> bool {
         request.access == Access::Shared
-            && self.older.has_priority(&name.resource, request.arrival.0, self.enough(), self.now)
+            && self.signs.get(&name.resource).is_some_and(|found_at| *found_at <= request.arrival)
     }
 
     /// Jitter only has to differ between proxies and between moments, so a Fibonacci hash of the two will do.
-    pub(super) fn random(&self) -> u64 {
+    fn random(&self) -> u64 {
         (self.sender ^ self.now.as_micros()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
     }
 

@@ -6,7 +6,6 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::fmt;
-use core::time::Duration;
 
 use super::notice::{Listing, numbers};
 use crate::limits::{QUEUE_REFRESH_INTERVAL, REMOTE_WAITER_TTL, ROSTER_PEERS};
@@ -14,8 +13,6 @@ use crate::lock::{Arrival, Moment};
 
 /// How many notices may overtake one before it counts as lost.
 const REORDERED: usize = 1_024;
-/// For how long after an older proxy's notice all notices are repeated, since it knows no heartbeats.
-const OLDER_MEMORY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heartbeat {
@@ -30,7 +27,6 @@ pub struct Heartbeat {
 pub(super) struct Senders {
     by_id: BTreeMap<u64, Sender>,
     heard_at: Option<Moment>,
-    older_heard_at: Option<Moment>,
 }
 
 #[derive(Debug)]
@@ -86,13 +82,6 @@ impl Senders {
         beat.resent_at < sender.missing_before
     }
 
-    /// Returns whether no older proxy was known.
-    pub(super) fn handle_older(&mut self, now: Moment) -> bool {
-        let is_news = !self.has_older(now);
-        self.older_heard_at = Some(now);
-        is_news
-    }
-
     /// Records that one of a sender's listings was given up, so that it is asked for again if the sender lives.
     pub(super) fn handle_loss(&mut self, id: u64) {
         if let Some(sender) = self.by_id.get_mut(&id) {
@@ -106,12 +95,8 @@ impl Senders {
         sender.beat.map(|(_, at)| at)
     }
 
-    pub(super) fn has_older(&self, now: Moment) -> bool {
-        self.older_heard_at.is_some_and(|at| now.since(at) < OLDER_MEMORY)
-    }
-
     pub(super) fn is_any_heard(&self, now: Moment) -> bool {
-        self.heard_at.max(self.older_heard_at).is_some_and(|at| now.since(at) < REMOTE_WAITER_TTL)
+        self.heard_at.is_some_and(|at| now.since(at) < REMOTE_WAITER_TTL)
     }
 
     pub(super) fn sweep(&mut self, now: Moment) {

@@ -104,7 +104,7 @@ impl<E: Clone> Line<E> {
         let access = rank.listed.access;
         let local = self.local_ahead(rank).take(access.capacity()).count();
         let ahead = local + self.remote_ahead(rank, context.now);
-        if ahead >= access.capacity() || context.has_older_writer_before(name, rank.listed) {
+        if ahead >= access.capacity() || context.has_sign_before(name, rank.listed) {
             return Prospect::Behind;
         }
         if self.stall.passing.is_some_and(|id| id != rank.id) {
@@ -259,14 +259,14 @@ impl<E: Clone> Line<E> {
     }
 
     /// Begins a pause, and returns true, if waiters of which this proxy does not know should get a chance first.
-    pub(super) fn pause_if_due(&mut self, name: &Name, context: &Context) -> bool {
+    pub(super) fn pause_if_due(&mut self, context: &Context) -> bool {
         let may_be_unaware = context.is_young() && !self.is_settled && self.roster().is_none_or(Roster::is_partial);
         let pause = if may_be_unaware && self.paused_until < self.announce_at {
             // The first proxy in the line, if there is one, answers with all that it knows. After an outage the round
             // trip can be far too long, but that proxy is heard within an interval anyway.
             Some((2 * context.round_trip + NOTICE_MARGIN).min(QUEUE_ANNOUNCE_INTERVAL))
         } else {
-            self.remote.as_mut().and_then(|remote| remote.end_streak_if_due(name, context))
+            self.remote.as_mut().and_then(|remote| remote.end_streak_if_due(context))
         };
 
         self.paused_until = pause.map_or(self.paused_until, |pause| context.now.after(pause));

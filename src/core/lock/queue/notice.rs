@@ -8,7 +8,7 @@
 //! | header | flags, round trip in µs |
 //! | listings, the sender's first | sender, time, count, and for each listed waiter: arrival, flags (1 shared, 2 lingering), owner or 0 |
 //! | departures | owner, arrival, for how many ms the position is kept |
-//! | sequence, since 0.8 | the number of the notice among all of its sender |
+//! | sequence | the number of the notice among all of its sender |
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -58,9 +58,9 @@ pub struct QueueNotice {
     pub round_trip: Duration,
     /// A waiter of the sender has just got the lock exclusively, so the next one need not try yet.
     pub is_held: bool,
-    /// One has got the lock or a permit, in any mode. Proxies of 0.8 or older do not say so.
+    /// One has got the lock or a permit, in any mode.
     pub has_granted: bool,
-    /// A waiter for several keys has kept the lock free in vain. Proxies of 0.9 or older ignore this.
+    /// A waiter for several keys has kept the lock free in vain. Proxies of 0.9 ignore this.
     pub starts_cooldown: bool,
     pub is_semaphore: bool,
     pub roll_call: Option<RollCall>,
@@ -69,8 +69,7 @@ pub struct QueueNotice {
     /// Other proxies' listings, in a summary.
     pub relayed: Vec<Listing>,
     pub departures: Vec<Departure>,
-    /// `None` from a proxy of 0.7.
-    pub sequence: Option<u64>,
+    pub sequence: u64,
 }
 
 /// The proxies that must answer a notice, or be passed over.
@@ -97,13 +96,13 @@ impl QueueNotice {
             wants_summary: flags & 4 != 0,
             relayed: listings.collect::<Option<_>>()?,
             departures: sections.next()?.split_terminator('/').map(parse_departure).collect::<Option<_>>()?,
-            sequence: sections.next().and_then(|digits| u64::from_str_radix(digits, 16).ok()),
+            sequence: u64::from_str_radix(sections.next()?, 16).ok()?,
         };
         Some(if notice.is_semaphore { notice.of_semaphore() } else { notice })
     }
 
     /// Takes the waiters that are not readers to want a permit. Of how many does not matter to others.
-    pub(super) fn of_semaphore(mut self) -> Self {
+    fn of_semaphore(mut self) -> Self {
         let waiters = self.relayed.iter_mut().chain([&mut self.listing]).flat_map(|listing| &mut listing.first);
         for waiter in waiters.filter(|it| it.access == Access::Exclusive) {
             waiter.access = Access::Permit(Permits::MAX);
@@ -158,7 +157,7 @@ impl fmt::Display for QueueNotice {
         self.departures.iter().try_for_each(|Departure { owner, arrival, kept_for }| {
             write!(f, "{owner:x},{:x},{:x}/", arrival.0, kept_for.as_micros().div_ceil(1_000))
         })?;
-        self.sequence.map_or(Ok(()), |sequence| write!(f, ";{sequence:x}"))
+        write!(f, ";{:x}", self.sequence)
     }
 }
 

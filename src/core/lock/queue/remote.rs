@@ -6,11 +6,11 @@ use core::time::Duration;
 use super::access::Name;
 use super::exchange::{Chore, Context};
 use super::notice::{Listed, QueueNotice};
-use super::outsiders::{OlderNotice, Outsiders, Streak};
+use super::outsiders::{LONG_PAUSE, SHORT_PAUSE, Streak};
 use super::roster::Roster;
 use super::vacancy::HeldBy;
 use super::{Rank, WaiterId};
-use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, QUEUE_RETRY_FIRST, QUEUE_RETRY_MAX};
+use crate::limits::QUEUE_RETRY_MAX;
 use crate::lock::{Moment, NodeId, NodeSet};
 
 /// It exists while some proxy has announced waiters for the lock.
@@ -23,8 +23,6 @@ pub(super) struct Remote {
     streak: Streak,
     /// The sender of the last notice of a release, and the members through which it has arrived.
     release_copies: (u64, NodeSet),
-    /// When older proxies were last told that the lock has waiters.
-    told_older_at: Option<Moment>,
     kept_out: Option<KeptOut>,
 }
 
@@ -41,8 +39,9 @@ enum Handover {
 #[derive(Debug)]
 struct KeptOut {
     writer: WaiterId,
-    reports: u64,
-    report_at: Moment,
+    has_sign: bool,
+    /// When to store or renew its sign.
+    sign_at: Moment,
 }
 
 impl Remote {
@@ -54,7 +53,6 @@ impl Remote {
             handover: Handover::None,
             streak: Streak::new(context.now),
             release_copies: (0, NodeSet::EMPTY),
-            told_older_at: None,
             kept_out: None,
         }
     }
@@ -114,29 +112,19 @@ impl Remote {
     }
 
     /// Returns whether it is the first copy.
-    pub(super) fn handle_notice(&mut self, name: &Name, notice: &QueueNotice, context: &Context) -> bool {
+    pub(super) fn handle_notice(&mut self, notice: &QueueNotice, context: &Context) -> bool {
         let is_new = self.roster.handle_notice(notice, context.now);
         if is_new && notice.is_held {
-            if context.has_older_waiters(name) {
-                self.streak.grants = self.streak.grants.saturating_add(1);
-            } else {
-                // The lock was free for a moment, on its way between proxies.
-                self.streak = Streak::new(context.now);
-            }
+            // The lock was free for a moment, on its way between proxies.
+            self.streak = Streak::new(context.now);
         }
         is_new
     }
 
     /// Returns for how long to pause, if the line has had the lock for long enough.
-    pub(super) fn end_streak_if_due(&mut self, name: &Name, context: &Context) -> Option<Duration> {
-        let outsiders = if context.has_older_waiters(name) {
-            Outsiders::Announced
-        } else if context.is_heard() || self.roster.has_peers() {
-            Outsiders::Unlikely
-        } else {
-            Outsiders::Possible
-        };
-        self.streak.end_if_due(outsiders, context.now).then(|| outsiders.pause(context.round_trip, context.random()))
+    pub(super) fn end_streak_if_due(&mut self, context: &Context) -> Option<Duration> {
+        let notices_work = context.is_heard() || self.roster.has_peers();
+        self.streak.end_if_due(context.now).then_some(if notices_work { SHORT_PAUSE } else { LONG_PAUSE })
     }
 
     /// `writer` is the first waiter of all, if it is this proxy's and wants the lock exclusively.
@@ -147,12 +135,12 @@ impl Remote {
         has_readers: bool,
         context: &mut Context,
     ) {
-        if self.kept_out.take_if(|it| Some(it.writer) != writer).is_some_and(|it| it.reports > 0) {
-            context.chores.push(Chore::TellOlder(name.resource.clone(), OlderNotice::LetIn));
+        if self.kept_out.take_if(|it| Some(it.writer) != writer).is_some_and(|it| it.has_sign) {
+            context.chores.push(Chore::TakeDownSign(name.resource.clone()));
         }
         if let Some(writer) = writer.filter(|_| has_readers) {
-            let report_at = context.now.after(QUEUE_RETRY_FIRST);
-            self.kept_out.get_or_insert(KeptOut { writer, reports: 0, report_at });
+            let sign_at = context.now.after(QUEUE_RETRY_MAX);
+            self.kept_out.get_or_insert(KeptOut { writer, has_sign: false, sign_at });
         }
     }
 
@@ -160,8 +148,8 @@ impl Remote {
         if self.handover == Handover::Failed {
             return context.now;
         }
-        let report_at = self.kept_out.as_ref().map_or(Moment::END, |it| it.report_at);
-        self.roster.poll_timeout(&context.senders, context.now).map_or(report_at, |due| due.min(report_at))
+        let sign_at = self.kept_out.as_ref().map_or(Moment::END, |it| it.sign_at);
+        self.roster.poll_timeout(&context.senders, context.now).map_or(sign_at, |due| due.min(sign_at))
     }
 
     /// `list` returns this proxy's first waiters.
@@ -172,14 +160,8 @@ impl Remote {
             .roster
             .poll_notice(&context.senders, now, context.round_trip, || (context.arrivals.tick(None, now), list()))
         {
-            let is_due = |told_at| context.senders.has_older(now) && now.since(told_at) >= QUEUE_ANNOUNCE_INTERVAL;
-            // The first proxy speaks for all.
-            if self.roster.is_first() && self.told_older_at.is_none_or(is_due) {
-                self.told_older_at = Some(now);
-                context.chores.push(Chore::TellOlder(resource(), OlderNotice::Waiting));
-            }
             notice.is_semaphore = name.is_semaphore;
-            notice.sequence = Some(context.next_sequence());
+            notice.sequence = context.next_sequence();
             context.chores.push(Chore::Publish(resource(), notice.into()));
         }
 
@@ -188,14 +170,10 @@ impl Remote {
             context.chores.push(Chore::ReportRelease(resource()));
         }
 
-        if let Some(kept_out) = self.kept_out.as_mut().filter(|it| it.report_at <= now) {
-            // A proxy of 0.6 whose readers never wait is not heard. It believes the notice for five seconds.
-            if kept_out.reports.is_multiple_of(3) {
-                context.chores.push(Chore::TellOlder(resource(), OlderNotice::KeptOut));
-            }
-            context.chores.extend((kept_out.reports > 0).then(|| Chore::PutUpSign(resource())));
-            kept_out.reports += 1;
-            kept_out.report_at = now.after(QUEUE_RETRY_MAX);
+        if let Some(kept_out) = self.kept_out.as_mut().filter(|it| it.sign_at <= now) {
+            context.chores.push(Chore::PutUpSign(resource()));
+            kept_out.has_sign = true;
+            kept_out.sign_at = now.after(QUEUE_RETRY_MAX);
         }
     }
 }

@@ -124,11 +124,6 @@ impl Roster {
         self.peers.live(now).map(|peer| peer.listing.count).sum()
     }
 
-    /// Returns how many of those are at proxies of 0.7.
-    pub(super) fn older_waiters(&self, now: Moment) -> usize {
-        self.peers.live(now).filter(|peer| peer.source == Source::Older).map(|peer| peer.listing.count).sum()
-    }
-
     /// Whether this proxy has waiters, and the first waits for no other proxy.
     pub(super) fn is_first(&self) -> bool {
         self.own.count > 0 && self.watched.is_none()
@@ -232,8 +227,7 @@ impl Roster {
     /// Handles a notice of any proxy. Returns whether it is the first copy of another proxy's.
     pub(super) fn handle_notice(&mut self, notice: &QueueNotice, now: Moment) -> bool {
         let sender = notice.listing.sender;
-        let source = if notice.sequence.is_some() { Source::Current } else { Source::Older };
-        if sender == self.sender || !self.peers.insert(&notice.listing, source, notice.round_trip, now) {
+        if sender == self.sender || !self.peers.insert(&notice.listing, Source::Sender, notice.round_trip, now) {
             return false;
         }
         self.active_at = now;
@@ -411,7 +405,6 @@ impl Roster {
         let Some((sent, sent_at)) = &self.sent else { return (self.owed != Owed::Nothing).then_some(now) };
         let gap = match self.owed {
             Owed::Nothing if self.own.count == 0 => return None,
-            Owed::Nothing if self.is_first() && senders.has_older(now) => QUEUE_ANNOUNCE_INTERVAL,
             // Notices that are due together share a message.
             Owed::Nothing => {
                 QUEUE_REFRESH_INTERVAL.saturating_sub(Duration::from_micros(sent_at.as_micros() % 100_000))

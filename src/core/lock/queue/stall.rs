@@ -140,7 +140,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         let may_attempt = matches!(waiter.state, State::Asleep | State::Awake)
             && line.paused_until <= now
             && waiter.names.iter().all(is_open)
-            && !self.context.has_older_writer_before(name, listed);
+            && !self.context.has_sign_before(name, listed);
         (has_time && may_attempt).then_some(waiter.rank.id)
     }
 }

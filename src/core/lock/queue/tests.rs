@@ -109,22 +109,17 @@ fn heartbeats_reveal_missed_notices() {
 }
 
 #[test]
-fn notices_are_repeated_while_an_older_proxy_is_heard() {
-    let mut standbys = Standbys::new(10);
-    standbys.proxies[0].handle_older_notice(&key(99), OlderNotice::Waiting, 7, NodeId::new(0).expect("the first"));
-    assert!(standbys.run(60_000) > 2 * 10 * 59);
-    standbys.run(2_000);
-    assert_eq!(standbys.run(2_000), 6);
-}
-
-#[test]
-fn waiter_of_0_7_is_ahead_in_both_lines_and_counted_once() {
+fn sign_holds_back_only_later_readers() {
     let mut queues = queues(0);
-    queues.handle_notice(&key(0), &QueueNotice::parse("0,0;7,5,1,1,0,0;").expect("the format of 0.7"));
-    for access in [Access::Shared, Access::Permit(Permits::MAX)] {
-        assert_eq!(queues.obstacle(&[key(0)], Rank::last(access)), Obstacle::Unconfirmed(1));
-    }
-    assert_eq!(queues.remote_waiters_for(&key(0)), 1);
+    let earlier = queues.join(&[key(0)], Access::Shared, None, 0).expect("room");
+    let obstacle = |queues: &Numbered, rank| queues.obstacle(&[key(0)], rank);
+
+    queues.handle_sign_found(&key(0));
+    assert_eq!(obstacle(&queues, Rank::last(Access::Shared)), Obstacle::Waiter(None));
+    assert_eq!(obstacle(&queues, queues.waiters[&earlier].rank), Obstacle::None);
+
+    queues.handle_sign_gone(&key(0));
+    assert_eq!(obstacle(&queues, Rank::last(Access::Shared)), Obstacle::None);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::access::Access;
 use super::exchange::Context;
 use super::line::Prospect;
-use super::outsiders::BLIND_PAUSE;
+use super::outsiders::SHORT_PAUSE;
 use crate::limits::{QUEUE_RETRY_FIRST, QUEUE_RETRY_MAX};
 use crate::lock::{Moment, NodeId, NodeSet, Permits, Token};
 
@@ -263,7 +263,7 @@ impl<E> Vacancy<E> {
             self.poll_interval = (2 * interval).min(QUEUE_RETRY_MAX);
         } else if context.is_mute_among_others() {
             // Proxies whose notices work pause only briefly.
-            interval = 2 * BLIND_PAUSE;
+            interval = 2 * SHORT_PAUSE;
         }
         context.now.after(interval / 2 + context.jitter(interval / 2))
     }

@@ -56,9 +56,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         let rank = self.current_rank(rank);
         let mut worst = Obstacle::None;
         for name in keys.iter().map(|key| rank.listed.access.name(key)) {
-            let older_writer =
-                self.context.has_older_writer_before(&name, rank.listed).then_some(Obstacle::Waiter(None));
-            match older_writer.or_else(|| Some(self.lines.get(&name)?.obstacle(rank, &self.context))) {
+            let signed_writer = self.context.has_sign_before(&name, rank.listed).then_some(Obstacle::Waiter(None));
+            match signed_writer.or_else(|| Some(self.lines.get(&name)?.obstacle(rank, &self.context))) {
                 Some(certain @ Obstacle::Waiter(_)) => return certain,
                 None | Some(Obstacle::None) => {}
                 Some(_) if matches!(worst, Obstacle::Pending) => {}
@@ -95,16 +94,11 @@ impl<W: Clone, E: Clone> Queues<W, E> {
 
     /// Whether no lock is known to have waiters, at any proxy.
     pub fn is_empty(&self) -> bool {
-        self.lines.is_empty() && self.context.older.len() == 0
+        self.lines.is_empty() && self.context.signs.is_empty()
     }
 
     pub fn is_closed(&self) -> bool {
         self.context.is_closed
-    }
-
-    /// Whether a proxy that knows no heartbeats and no batches has sent a notice recently.
-    pub fn has_older_proxies(&self) -> bool {
-        self.context.senders.has_older(self.context.now)
     }
 
     pub fn waiters(&self) -> usize {
@@ -120,13 +114,9 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         self.lines_of(&Name::both(resource)).map(|line| line.present).sum()
     }
 
-    /// Proxies of 0.6 or older do not say how many they have, and those of 0.7 are in both lines.
     pub fn remote_waiters_for(&self, resource: &Resource) -> usize {
-        let now = self.context.now;
-        let [lock, semaphore] = Name::both(resource).map(|name| self.lines.get(&name).and_then(|line| line.roster()));
-        lock.map_or(0, |roster| roster.waiters(now))
-            + semaphore.map_or(0, |roster| roster.waiters(now) - roster.older_waiters(now))
-            + usize::from(self.context.older.has_waiters_for(resource, now))
+        let names = Name::both(resource);
+        self.lines_of(&names).filter_map(|line| line.roster()).map(|roster| roster.waiters(self.context.now)).sum()
     }
 
     /// Returns up to `max` of the longest lines, longest first, among the first `max_scanned`.

@@ -10,13 +10,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::queues::Queues;
 use crate::coordinator::{ClientPresence, Coordinator};
 use crate::limits::{PERMITS_PER_READ, QUEUE_RETRY_MAX};
-use crate::lock::queue::{Chore, OlderNotice};
+use crate::lock::queue::Chore;
 use crate::lock::{Moment, Resource};
 use crate::primary::NoticeKind;
 
 /// A timer that is later than this shows a stall. The listeners then get as long to read their sockets.
 const CATCH_UP: Duration = Duration::from_millis(5);
-/// Up to so many notices are published one by one, which proxies of 0.7 understand too.
+/// Up to so many notices are published one by one, in their order among releases and heartbeats.
 const UNBATCHED: usize = 16;
 
 /// `sooner` signals that chores are due before the alarm, or that the coordinator is gone.
@@ -54,7 +54,7 @@ impl Coordinator {
             queues.handle_timeout(has_capacity)
         });
 
-        let is_batched = chores.len() > UNBATCHED && !self.queues.read(Queues::has_older_proxies);
+        let is_batched = chores.len() > UNBATCHED;
         let mut batch = Vec::new();
 
         for chore in chores {
@@ -64,13 +64,7 @@ impl Coordinator {
                 Chore::Beat(beat) => self.publish_unnamed(NoticeKind::Alive(beat)),
                 Chore::AskToResend(sender) => self.publish_unnamed(NoticeKind::Resend(sender)),
                 Chore::ReportRelease(lock) => self.publish(NoticeKind::Released, &lock),
-                Chore::TellOlder(_, OlderNotice::Waiting) if is_batched => {}
-                Chore::TellOlder(lock, OlderNotice::Waiting) => self.publish(NoticeKind::Waiting, &lock),
-                Chore::TellOlder(lock, OlderNotice::KeptOut) => self.publish(NoticeKind::KeptOut, &lock),
-                Chore::TellOlder(lock, OlderNotice::LetIn) => {
-                    self.take_down_sign(&lock);
-                    self.publish(NoticeKind::LetIn, &lock);
-                }
+                Chore::TakeDownSign(lock) => self.take_down_sign(&lock),
                 Chore::PutUpSign(lock) => self.put_up_sign(lock),
                 Chore::PollIdle(locks) => drop(tokio::spawn(self.clock.host(Arc::clone(self).poll_idle(locks)))),
                 Chore::Probe(lock, access) => drop(tokio::spawn(self.clock.host(Arc::clone(self).probe(lock, access)))),

@@ -3,7 +3,6 @@
 use super::queues::Queues;
 use crate::coordinator::Coordinator;
 use crate::lock::NodeId;
-use crate::lock::queue::{CURRENT_PROXIES, OlderNotice};
 use crate::log::text;
 use crate::primary::{Notice, NoticeKind, NoticeReceiver};
 
@@ -15,12 +14,8 @@ impl NoticeReceiver for Coordinator {
         if sender == self.rules.sender {
             return self.queues.change(Queues::handle_echo);
         }
-        if sender == CURRENT_PROXIES {
-            return;
-        }
         self.counters.notices_received.add((!matches!(kind, NoticeKind::Adoption(_))).into());
 
-        let older = |notice| self.queues.change(|queues| queues.handle_older_notice(&resource, notice, sender, node));
         match kind {
             NoticeKind::Queue(notice) => {
                 tracing::trace!(target: LOG_TARGET, key = text(resource.as_bytes()), ?notice, "queue notice");
@@ -31,9 +26,6 @@ impl NoticeReceiver for Coordinator {
                 self.queues.change(Queues::handle_resend_request);
             }
             NoticeKind::Released => self.queues.change(|queues| queues.handle_release_notice(&resource, sender, node)),
-            NoticeKind::Waiting => older(OlderNotice::Waiting),
-            NoticeKind::KeptOut => older(OlderNotice::KeptOut),
-            NoticeKind::LetIn => older(OlderNotice::LetIn),
             NoticeKind::Broken => self.renew_now(&resource),
             NoticeKind::IsGranted(record) if self.hints.lasting.contains(record) => {
                 let answer = self.notice(NoticeKind::Granted(record), &resource);

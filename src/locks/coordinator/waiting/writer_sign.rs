@@ -1,7 +1,7 @@
 //! Keeps overlapping readers from starving a writer whose notices do not reach their proxies.
 //!
-//! No pause of a queue frees such a lock, so the writer holds a *sign*: an internal lock that stands for the *kept out*
-//! notice. Proxies look for it after a sample of their shared grants, and admit no new readers while it exists.
+//! No pause of a queue frees such a lock, so the writer holds a *sign*, which is an internal lock. Proxies look for it
+//! after a sample of their shared grants, and admit no new readers while it exists.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,6 @@ use tokio::time::sleep;
 use crate::coordinator::acquire::{Attempt, AttemptOptions};
 use crate::coordinator::{AcquireRequest, Coordinator};
 use crate::limits::QUEUE_RETRY_MAX;
-use crate::lock::queue::{CURRENT_PROXIES, OlderNotice};
 use crate::lock::{InspectTally, Moment, Quorum, Resource, Ttl};
 use crate::primary::Voters;
 
@@ -77,25 +76,22 @@ impl Coordinator {
     }
 
     async fn watch_sign(self: Arc<Self>, lock: Resource) {
-        let report = |notice| {
-            for node in self.rules.quorum.nodes() {
-                self.queues.change(|queues| queues.handle_older_notice(&lock, notice, CURRENT_PROXIES, node));
+        if self.has_sign(&lock).await {
+            self.queues.change(|queues| queues.handle_sign_found(&lock));
+            loop {
+                sleep(READ_INTERVAL).await;
+                if !self.has_sign(&lock).await {
+                    break;
+                }
             }
-        };
-        let mut was_found = false;
-        loop {
-            let read = self.read_records(&lock.writer_sign(), |seen, _| seen.is_agreement_settled(), Voters::Sound);
-            if read.answer(|records| lacks_sign(&records.inspect, read.quorum)).await {
-                break;
-            }
-            was_found = true;
-            report(OlderNotice::KeptOut);
-            sleep(READ_INTERVAL).await;
-        }
-        if was_found {
-            report(OlderNotice::LetIn);
+            self.queues.change(|queues| queues.handle_sign_gone(&lock));
         }
         self.signs.watched().remove(&lock);
+    }
+
+    async fn has_sign(self: &Arc<Self>, lock: &Resource) -> bool {
+        let read = self.read_records(&lock.writer_sign(), |seen, _| seen.is_agreement_settled(), Voters::Sound);
+        !read.answer(|records| lacks_sign(&records.inspect, read.quorum)).await
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) const CHANNEL: &[u8] = b"redlock-proxy:released";
 const VERSION: &str = "1";
 /// Number of hex digits of the sending proxy's ID in a notice.
 const SENDER_DIGITS: usize = 16;
-/// Precedes the set's ID, which ends the kind of a notice about waiters. To 0.7, it is one more section.
+/// Precedes the set's ID, which ends the kind of a notice about waiters.
 const SET_MARK: &str = ";@";
 /// Begins a message with several notices, each preceded by its length and a space.
 const BATCH: &[u8] = b"1 batch ";
@@ -29,17 +29,10 @@ const BATCH_BYTES: usize = 16 * 1_024;
 /// The lock event that a notice reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NoticeKind {
-    /// The sending proxy's queue for the lock. Proxies of 0.6 or older use `Waiting`, `KeptOut` and `LetIn` instead.
+    /// The sending proxy's queue for the lock.
     Queue(Box<QueueNotice>),
-    /// A client of the sending proxy is waiting for the lock.
-    Waiting,
     /// The message says that the lock was released: its key has been deleted on the primary that delivers the message.
     Released,
-    /// A client of the sending proxy is waiting for the lock in exclusive mode, and is blocked by shared holders.
-    KeptOut,
-    /// The message says that a client that was waiting for exclusive access behind shared holders (see `KeptOut`) has
-    /// had its turn or has stopped waiting.
-    LetIn,
     /// The sending proxy has broken, taken over or released a lock that another proxy may be renewing.
     Broken,
     /// A message about adoption, in place of the key.
@@ -121,10 +114,7 @@ impl Notice {
             return None;
         }
         let kind = match words.next()? {
-            b"waiting" => NoticeKind::Waiting,
             b"released" => NoticeKind::Released,
-            b"kept-out" => NoticeKind::KeptOut,
-            b"let-in" => NoticeKind::LetIn,
             b"broken" => NoticeKind::Broken,
             b"adoption" => {
                 NoticeKind::Adoption(Bytes::copy_from_slice(payload.splitn(4, |byte| *byte == b' ').nth(3)?))
@@ -170,10 +160,7 @@ impl fmt::Display for NoticeKind {
             Self::Resend(sender) => write!(f, "resend:{sender:x}"),
             Self::IsGranted(record) => write!(f, "is-granted:{record:x}"),
             Self::Granted(record) => write!(f, "granted:{record:x}"),
-            Self::Waiting => f.write_str("waiting"),
             Self::Released => f.write_str("released"),
-            Self::KeptOut => f.write_str("kept-out"),
-            Self::LetIn => f.write_str("let-in"),
             Self::Broken => f.write_str("broken"),
             Self::Adoption(_) => f.write_str("adoption"),
         }

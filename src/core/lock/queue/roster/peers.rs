@@ -14,7 +14,7 @@ pub(super) type Place = (Arrival, u64);
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     pub(super) listing: Listing,
-    pub(super) source: Source,
+    source: Source,
     pub(super) round_trip: Duration,
     pub(super) heard_at: Moment,
     /// When it is passed over, unless it answers a roll call. [`Moment::END`] if it has not been called.
@@ -25,9 +25,7 @@ pub(super) struct Peer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     /// Its own proxy, which lists its first writer.
-    Current,
-    /// Its own proxy, of 0.7.
-    Older,
+    Sender,
     /// Another proxy's summary.
     Summary,
 }
@@ -54,7 +52,7 @@ impl Peer {
             return PERMITS.into();
         }
 
-        let may_hide_conflicts = waiter.access != Access::Shared || self.source != Source::Current;
+        let may_hide_conflicts = waiter.access != Access::Shared || self.source == Source::Summary;
         let unlisted = if may_hide_conflicts && earlier.len() == first.len().max(1) {
             count.saturating_sub(first.len())
         } else {

@@ -1,5 +1,8 @@
+use alloc::collections::BTreeMap;
+
 use proptest::prelude::*;
 
+use super::super::heartbeat::Heartbeat;
 use super::*;
 use crate::limits::{QUEUE_POSITION_TTL, WAITERS_LISTED};
 use crate::lock::ArrivalClock;
@@ -25,13 +28,16 @@ fn reader(ms: u64) -> Listed {
     Listed { access: Access::Shared, ..writer(ms) }
 }
 
-/// Proxies whose notices arrive immediately, and are repeated as for 0.7. The time starts at one second.
+/// Proxies whose notices and heartbeats arrive immediately. The time starts at one second.
 #[derive(Default)]
 struct Proxies {
     all: Vec<(Roster, Vec<Listed>)>,
     clock: ArrivalClock,
     elapsed_ms: u64,
     log: Vec<QueueNotice>,
+    senders: Senders,
+    /// The number of each sender's last heartbeat.
+    beats: BTreeMap<u64, u64>,
 }
 
 impl Proxies {
@@ -55,17 +61,28 @@ impl Proxies {
         for _ in 0..ms {
             self.elapsed_ms += 1;
             let now = self.now();
-            let mut senders = Senders::default();
-            senders.handle_older(now);
+            if self.elapsed_ms.is_multiple_of(500) {
+                self.beat();
+            }
             for index in 0..self.all.len() {
                 let (roster, queue) = &mut self.all[index];
                 roster.set_own(OwnQueue { head: queue.first().copied(), count: queue.len() }, now);
                 let list = || (self.clock.tick(Some(now.as_micros()), now), queue.clone());
-                let Some(notice) = roster.poll_notice(&senders, now, Duration::ZERO, list) else { continue };
+                let Some(notice) = roster.poll_notice(&self.senders, now, Duration::ZERO, list) else { continue };
                 let notice = QueueNotice::parse(&notice.to_string()).expect("its own format");
                 self.all.iter_mut().for_each(|(roster, _)| _ = roster.handle_notice(&notice, now));
                 self.log.push(notice);
             }
+        }
+    }
+
+    fn beat(&mut self) {
+        let now = self.now();
+        for (roster, _) in self.all.iter().filter(|(roster, _)| roster.is_first()) {
+            let sequence = self.beats.entry(roster.sender).or_default();
+            *sequence += 1;
+            let time = self.clock.tick(Some(now.as_micros()), now);
+            self.senders.handle_heartbeat(roster.sender, Heartbeat { sequence: *sequence, time, resent_at: time }, now);
         }
     }
 
@@ -84,12 +101,13 @@ fn writers(count: u64) -> Proxies {
 }
 
 #[test]
-fn only_the_first_proxy_publishes_while_all_wait() {
+fn heartbeats_replace_notices_while_all_wait() {
     let mut proxies = writers(5);
     assert_eq!(proxies.ahead(), [0, 1, 2, 3, 4]);
     proxies.log.clear();
     proxies.run(5_000);
-    assert_eq!(proxies.log.iter().map(|notice| notice.listing.sender).collect::<Vec<_>>(), [0; 5]);
+    assert_eq!(proxies.log, []);
+    assert_eq!(proxies.ahead(), [0, 1, 2, 3, 4]);
 }
 
 #[test]
@@ -173,7 +191,7 @@ fn bystander_forgets_a_silent_queue() {
 #[test]
 fn proxy_that_dies_after_its_roll_call_is_passed_over_too() {
     let mut proxies = writers(1);
-    let notice = QueueNotice::parse("2,0;1,7,1,2,0,0/2,7,1,1,0,0;").expect("well-formed");
+    let notice = QueueNotice::parse("2,0;1,7,1,2,0,0/2,7,1,1,0,0;;1").expect("well-formed");
     proxies.all[0].0.handle_notice(&notice, at(1_000));
     proxies.run(TWO_ROLL_CALLS_MS - 10);
     assert_eq!(proxies.ahead(), [1]);
@@ -184,7 +202,7 @@ fn proxy_that_dies_after_its_roll_call_is_passed_over_too() {
 proptest! {
     #[test]
     fn wrong_notice_never_stops_a_waiter(
-        text in "[0-7],[0-9];[0-9],[1-7]f{0,15},[0-9](,[0-9]{1,9},[01],[0-2]){0,3}(/[0-9],7f{15},1,1,0,0)?;([12],[0-9],[0-9]/){0,2}",
+        text in "[0-7],[0-9];[0-9],[1-7]f{0,15},[0-9](,[0-9]{1,9},[01],[0-2]){0,3}(/[0-9],7f{15},1,1,0,0)?;([12],[0-9],[0-9]/){0,2};1",
     ) {
         let (mut proxies, notice) = (writers(1), QueueNotice::parse(&text).expect("well-formed"));
         proxies.all[0].0.handle_notice(&notice, at(1_000));

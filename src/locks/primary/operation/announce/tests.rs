@@ -10,8 +10,8 @@ fn resource(name: &[u8]) -> Resource {
 fn notice_has_four_words_and_ends_with_the_key() {
     let notice = Notice { kind: NoticeKind::Released, sender: 0xab, resource: resource(b"a job\r\n") };
     assert_eq!(notice.encode(), &b"1 released 00000000000000ab a job\r\n"[..]);
-    let waiting = Notice { kind: NoticeKind::Waiting, sender: u64::MAX, resource: resource(b"") };
-    assert_eq!(waiting.encode(), &b"1 waiting ffffffffffffffff "[..]);
+    let broken = Notice { kind: NoticeKind::Broken, sender: u64::MAX, resource: resource(b"") };
+    assert_eq!(broken.encode(), &b"1 broken ffffffffffffffff "[..]);
 }
 
 #[test]
@@ -23,6 +23,7 @@ fn malformed_notice_is_rejected() {
         b"1 released 00000000000000ab",
         b"2 released 00000000000000ab job",
         b"1 renamed 00000000000000ab job",
+        b"1 waiting ffffffffffffffff job",
         b"1 released 0ab job",
         b"1 released +0000000000000ab job",
         b"1 released 00000000000000xb job",
@@ -30,7 +31,7 @@ fn malformed_notice_is_rejected() {
     ] {
         assert_eq!(Notice::parse(payload, 100), None, "{}", payload.escape_ascii());
     }
-    assert_eq!(Notice::parse(b"1 waiting 00000000000000ab four", 3), None);
+    assert_eq!(Notice::parse(b"1 broken 00000000000000ab four", 3), None);
 }
 
 proptest! {
@@ -38,10 +39,7 @@ proptest! {
     fn encoded_notice_round_trips(
         key in prop::collection::vec(any::<u8>(), 0..40),
         sender in any::<u64>(),
-        kind in prop::sample::select(vec![
-            NoticeKind::Waiting, NoticeKind::Released, NoticeKind::KeptOut, NoticeKind::LetIn,
-            NoticeKind::Broken,
-        ]),
+        kind in prop::sample::select(vec![NoticeKind::Released, NoticeKind::Broken]),
     ) {
         let notice = Notice { kind, sender, resource: resource(&key) };
         prop_assert_eq!(Notice::parse(&notice.encode(), 100), Some(notice));
