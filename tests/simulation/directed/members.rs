@@ -4,7 +4,7 @@ use support::Random;
 
 use super::{HOLDER, ONCE, SESSION, expect, play, story};
 use crate::clients::Client;
-use crate::hosts::{A, ABC, B, C, D, E, Hosts, NONE, P0, P1, P2, PROXIES, SERVERS};
+use crate::hosts::{A, ABC, B, C, D, Hosts, NONE, P0, P1, P2, PROXIES, SERVERS};
 use crate::oracles::Oracle;
 use crate::schedule::Event::{
     self, Begin, Call, ChangeMembers, Cut, Failover, FillMemory, Isolate, Misroute, Reset, Run, Start, Stop,
@@ -166,7 +166,7 @@ fn a_proxy_gives_up_a_set_that_no_member_claims() {
         (2_983, Isolate(A, 21_000)),
         (3_059, Failover(B | C, Old::LivesOn)),
         (3_061, Stop(B | C, How::PowerLoss, 660)),
-        (5_282, ChangeMembers(B | C | E, P0 | P1)),
+        (5_282, ChangeMembers(B | C | Hosts::one(4), P0 | P1)),
         (13_359, Failover(C, Old::LivesOn)),
     ];
     let schedule = Schedule::new(58_000, events).with_proxies(3);

@@ -145,6 +145,7 @@ fn a_strays_guard_ends_before_any_refill() {
         let RepairStep::Condemn { guard_ms } = RepairStep::condemn(SafetyBounds { drift, ..BOUNDS }) else { panic!() };
 
         let guard = Duration::from_millis(guard_ms.cast_unsigned());
-        assert!(guard + drift.during(guard) < SafetyBounds::PROMPT - drift.during(SafetyBounds::PROMPT), "{guard_ms}");
+        let shortest_wait = SafetyBounds::PROMPT.saturating_sub(drift.during(SafetyBounds::PROMPT));
+        assert!(guard + drift.during(guard) < shortest_wait, "{guard_ms}");
     }
 }

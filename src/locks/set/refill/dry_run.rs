@@ -108,7 +108,9 @@ impl Refiller {
 
     /// Each record is a key and a token.
     async fn enter_records(&self, node: NodeId, records: &[(Bytes, Bytes)], census: &Census) -> Refilled<()> {
-        records.iter().for_each(|(name, token)| census.enter(node, name, token));
+        for (name, token) in records {
+            census.enter(node, name, token);
+        }
 
         // A renewal may come between two scans, so the first voter's scan reads every voter's expiries at once.
         if records.is_empty() || census.voters().iter().next() != Some(node) {
