@@ -28,7 +28,7 @@ pub use redlock_locks::settings::{EvictionCheck, NewSet, PrimaryAddress, Quarant
 
 pub use self::error::{Finding, Location, Problems, Warning};
 use self::keys::{Integer, Typed};
-pub use self::keys::{KEYS, Key, Kind, URL_VARIABLE, VARIABLE_PREFIX};
+pub use self::keys::{KEYS, Key, Kind, URL_VARIABLE};
 use self::read::Values;
 pub use self::settings::{Flag, Sources};
 use self::settings::{GivenValues, Shown};

@@ -4,8 +4,8 @@
 //! validity has not ended may safely go on, as in NFS (RFC 7530, section 9.6.2) and Chubby.
 //!
 //! Entering it changes the marker, which ends any refill in progress, but not the epoch, so the quarantine runs on.
-//! Another loss brings a new marker, and so ends it. Proxies up to 0.4 cannot read the marker, so it expires unless a newer
-//! one renews it. A copy without an expiry then shows that the server is still the member.
+//! Another loss brings a new marker, and so ends it. The marker is a lease, which expires unless a proxy
+//! renews it. A copy without an expiry then shows that the server is still the member.
 //!
 //! Once a refill is possible and no proxy needs the grace period, the member [leaves it](Membership::prepare_refill) as if it
 //! had lost its data again.

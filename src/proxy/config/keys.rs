@@ -146,7 +146,7 @@ pub(super) fn share(parts_per_million: u32) -> String {
 }
 
 /// The prefix of all the proxy's environment variables.
-pub const VARIABLE_PREFIX: &str = "REDLOCK_PROXY_";
+pub(super) const VARIABLE_PREFIX: &str = "REDLOCK_PROXY_";
 /// The environment variable from which subcommands such as `ping` read the proxy's address. Although it has the same
 /// prefix as the configuration variables, it sets no configuration key.
 pub const URL_VARIABLE: &str = "REDLOCK_PROXY_URL";

@@ -162,7 +162,6 @@ followed! {
     the_page_of_limits_can_be_followed = "docs/limits.md",
     the_page_of_lock_code_can_be_followed = "docs/lock-code.md",
     the_page_of_monitoring_can_be_followed = "docs/monitoring.md",
-    the_page_of_older_versions_can_be_followed = "docs/older-versions.md",
     the_page_for_operations_can_be_followed = "docs/operations.md",
     the_page_of_primaries_can_be_followed = "docs/primaries.md",
     the_page_for_production_can_be_followed = "docs/production.md",

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use redlock_proxy::primary::scripts::REPAIR_MANY;
-use support::{Direction, Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, run_program};
+use support::{Direction, Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually};
 
 use super::{TTL, key_of};
 use crate::common::{PATIENT_MS, PROXY, former, granted, patient, relays, settled, voters};
@@ -97,9 +97,7 @@ async fn a_release_is_final_whatever_the_proxies_timeouts() {
 
 #[tokio::test]
 async fn a_slow_release_is_final_during_an_upgrade() {
-    let version = run_program(&former().display().to_string(), &["--version"], &[]).await.stdout;
-    let has_repairs = version.as_slice() >= b"redlock-proxy 0.5".as_slice();
-    a_slow_release_is_final(&if has_repairs { former() } else { PROXY.into() }, "RUNLOCK").await;
+    a_slow_release_is_final(&former(), "RUNLOCK").await;
 }
 
 #[tokio::test]

@@ -56,11 +56,6 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Whether the proxy does not know one of the request's options.
-    pub fn lacks_option(&self) -> bool {
-        self.starts_with(&["ERR wrong number", "ERR syntax"])
-    }
-
     pub(crate) fn is_no_quorum(&self) -> bool {
         self.starts_with(&["NOQUORUM"])
     }
@@ -96,12 +91,13 @@ impl RequestError {
     /// Returns the caller's error, if this one is known to be permanent.
     pub(crate) fn permanent(&self) -> Option<Error> {
         const DENIED: &[&str] = &["NOAUTH", "WRONGPASS", "ERR AUTH", "NOPERM", "ERR unknown command"];
-        const INVALID: &[&str] = &["ERR invalid", "ERR key is", "ERR names beginning", "ERR value is"];
+        const INVALID: &[&str] =
+            &["ERR invalid", "ERR key is", "ERR names beginning", "ERR value is", "ERR wrong number", "ERR syntax"];
 
         if self.starts_with(DENIED) {
             return Some(Error::Denied(self.to_string()));
         }
-        (self.starts_with(INVALID) || self.lacks_option()).then(|| Error::Invalid(self.to_string()))
+        self.starts_with(INVALID).then(|| Error::Invalid(self.to_string()))
     }
 
     /// Whether a retry is known to be worthwhile. An unknown `ERR` is neither transient nor permanent.

@@ -25,7 +25,7 @@ const NAMES: [&str; 5] = ["key_prefix", "adopt", "adopt_pending", "name", "servi
 #[derive(Debug)]
 enum Verdict {
     Refuse(String),
-    /// A warning, not an error: the value may be intentional, and earlier versions of the proxy accepted it.
+    /// A warning, not an error: the value may be intentional.
     Warn(String),
 }
 
