@@ -108,7 +108,7 @@ impl Wanted {
         }
 
         let first = (0..=client.lock).rfind(|lock| !joined.contains(lock)).unwrap_or(0);
-        let last = (client.lock + 1..).take_while(|lock| joined.contains(lock)).last().unwrap_or(client.lock);
+        let last = (client.lock..usize::MAX).find(|lock| !joined.contains(&(lock + 1))).unwrap_or(client.lock);
         let each = client.locks().map(|lock| (lock, lock));
         each.chain([(first, last)]).map(|locks| Self { locks, capacity: 1 }).collect()
     }

@@ -20,6 +20,7 @@ use crate::lock::queue::{Exit, HeldBy, JoinError, Step};
 use crate::lock::{AcquireVerdict, Outlook};
 
 /// Its future is kept small, since thousands may be pending: every step but sleeping is boxed.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts about its rounds so far")]
 pub(super) struct Waiter<'a> {
     coordinator: &'a Arc<Coordinator>,
     position: Position<'a>,
