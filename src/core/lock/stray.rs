@@ -33,11 +33,13 @@ pub struct Suspicion {
     found: RepairTally,
     asked: Moment,
     answered: Moment,
+    /// Whether a quorum has got tombstones during the wait.
+    pub is_barred: bool,
 }
 
 impl Suspicion {
     pub fn new(found: RepairTally, asked: Moment, answered: Moment) -> Self {
-        Self { found, asked, answered }
+        Self { found, asked, answered, is_barred: false }
     }
 
     pub fn since(&self) -> Moment {

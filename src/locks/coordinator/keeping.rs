@@ -18,7 +18,7 @@ mod strays;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use dashmap::DashSet;
+use dashmap::{DashMap, DashSet};
 
 use self::leases::Leases;
 use self::loss_log::LossLog;
@@ -36,8 +36,8 @@ pub(super) struct Keeping {
     repairs: Repairs,
     /// The locks whose strays are being waited out.
     obstructed: DashSet<Resource>,
-    /// The records that may outlast their locks.
-    followed: DashSet<repair::Name>,
+    /// The records that may outlast their locks, and whether a renewal has found each lock lost.
+    followed: DashMap<repair::Name, bool>,
     /// The sum of all [`Widening`](extend::Widening)s.
     widened_by: Mutex<usize>,
 }
@@ -51,7 +51,7 @@ impl Keeping {
             loss_log: LossLog::default(),
             repairs: Repairs::default(),
             obstructed: DashSet::new(),
-            followed: DashSet::new(),
+            followed: DashMap::new(),
             widened_by: Mutex::new(0),
         }
     }

@@ -40,12 +40,60 @@ async fn the_check_before_a_restart_deletes_every_kind_of_stray() {
 #[tokio::test]
 async fn a_record_that_outlasts_its_lock_goes_when_that_expires() {
     let set = Set::start(Kind::any()).await;
-    let token = granted(&set.proxies[0].command(&["RLOCK", "job", "8000"]).await).token;
+    let token = granted(&set.proxies[0].command(&["RLOCK", "job", "12000"]).await).token;
     every_primary_holds(&set.fleet, "job", &token).await;
     set.fleet[2].command(&["PEXPIRE", "job", "3600000"]).await;
 
-    assert_eq!(set.proxies[1].command(&["RPRIMARIES", "CHECK"]).await.items(), []);
-    no_primary_holds(&set.fleet, "job").await;
+    let is_ready = async || set.proxies[1].command(&["RPRIMARIES", "CHECK"]).await.items().is_empty();
+    eventually(is_ready, "the check to pass").await;
+    assert_eq!(set.fleet.holding("job").await, 0);
+}
+
+#[tokio::test]
+async fn a_record_that_outlasts_a_held_lock_forbids_a_restart() {
+    let set = Set::start(Kind::any()).await;
+    let proxy = &set.proxies[0];
+    let token = granted(&proxy.command(&["RLOCK", "job", "40000"]).await).token;
+    every_primary_holds(&set.fleet, "job", &token).await;
+    set.fleet[2].command(&["PEXPIRE", "job", "55000"]).await;
+
+    let obstacles = format!("{:?}", proxy.command(&["RPRIMARIES", "CHECK"]).await);
+    assert!(obstacles.contains("outlast their locks"), "{obstacles}");
+
+    assert!(!proxy.command(&["REXTEND", "job", &token, "60000"]).await.is_null());
+    assert_eq!(proxy.command(&["RPRIMARIES", "CHECK"]).await.items(), []);
+}
+
+#[tokio::test]
+async fn a_client_that_keeps_renewing_does_not_keep_its_stray() {
+    let set = Set::start(Kind::any()).await;
+    let token = granted(&set.proxies[0].command(&["RLOCK", "job", "60000"]).await).token;
+    every_primary_holds(&set.fleet, "job", &token).await;
+    expire_on_a_quorum(&set, "job").await;
+
+    let is_gone = async || {
+        for proxy in &set.proxies {
+            assert!(proxy.command(&["REXTEND", "job", &token, "60000"]).await.is_null());
+        }
+        set.fleet.holding("job").await == 0
+    };
+    eventually(is_gone, "the stray to be deleted").await;
+}
+
+#[tokio::test]
+async fn the_check_spares_a_copy_of_a_held_token_that_outlasts_its_namesakes() {
+    let set = Set::start(Kind::any()).await;
+    let proxy = &set.proxies[0];
+    let token = granted(&proxy.command(&["RLOCK", "job", "60000"]).await).token;
+    every_primary_holds(&set.fleet, "job", &token).await;
+    set.fleet[0].command(&["SET", "last", &token, "EX", "86400"]).await;
+    for primary in 1..3 {
+        set.fleet[primary].command(&["SET", "last", "none", "EX", "3600"]).await;
+    }
+
+    let obstacles = format!("{:?}", proxy.command(&["RPRIMARIES", "CHECK"]).await);
+    assert!(!obstacles.contains("outlast"), "{obstacles}");
+    assert_eq!(set.fleet[0].command(&["GET", "last"]).await, Value::bulk(token));
 }
 
 #[tokio::test]

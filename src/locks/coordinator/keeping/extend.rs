@@ -168,7 +168,7 @@ impl Count for Extending {
     fn poll_follow_up(&mut self) -> Option<FollowUp> {
         if self.votes.has_left_strays() {
             let lock = self.lock.take()?;
-            return Some(Box::new(move || lock.follow()));
+            return Some(Box::new(move || lock.follow_lost()));
         }
 
         let reclaimable = if mem::take(&mut self.should_reclaim) { self.votes.reclaimable() } else { NodeSet::EMPTY };
@@ -261,6 +261,10 @@ impl Coordinator {
             self.counters.rextend_lost.increment();
             return Extended::Lost;
         }
+        if self.is_lost_stray(&resource, &token) {
+            return self.lose(lease, &resource, &token);
+        }
+
         let (round, verdict) = self.extend_records(&resource, &token, ttl, retry.into()).await;
         let window = round.with(|extending| extending.window);
         match verdict {
@@ -286,15 +290,17 @@ impl Coordinator {
                     self.explain(round.report())
                 })
             }
-            ExtendVerdict::Lost | ExtendVerdict::NoQuorum => {
-                self.counters.rextend_lost.increment();
-                if let Some(lease) = lease {
-                    self.lose_bound(&lease);
-                }
-                self.note_end(&resource, token.as_bytes(), End::Lost(GONE));
-                Extended::Lost
-            }
+            ExtendVerdict::Lost | ExtendVerdict::NoQuorum => self.lose(lease, &resource, &token),
         }
+    }
+
+    fn lose(self: &Arc<Self>, lease: Option<Arc<BoundLock>>, resource: &Resource, token: &Token) -> Extended {
+        self.counters.rextend_lost.increment();
+        if let Some(lease) = lease {
+            self.lose_bound(&lease);
+        }
+        self.note_end(resource, token.as_bytes(), End::Lost(GONE));
+        Extended::Lost
     }
 
     /// Extends each of these locks that `token` holds to at least `ttl` from now.

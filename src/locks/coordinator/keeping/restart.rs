@@ -1,7 +1,7 @@
 //! Checks that every held lock is on all members before a primary is restarted.
 //!
 //! It repairs those that are not, since their own proxy may have died, and their next renewal may be minutes away. It also
-//! deletes [strays](super::strays), and follows the records that will outlast their locks.
+//! deletes [strays](super::strays), and waits for the records that will outlast their locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::repair::Repairable;
 use crate::coordinator::Coordinator;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::stray::Suspicion;
+use crate::lock::stray::{Suspicion, outlasts_lock};
 use crate::lock::{Moment, NodeSet, RepairTally, SafetyBounds, Token, Ttl};
 use crate::log::text;
 use crate::primary::Voters;
@@ -25,11 +25,15 @@ const LOGGED_LOCKS: usize = 10;
 const PAUSE: Duration = REPAIR_DELAY.saturating_mul(3);
 /// For how long scans are repeated. Copies outlast their originals, so many expiring locks leave strays all the time.
 const RESCAN_TIME: Duration = SafetyBounds::ROUND.saturating_mul(3);
+/// Each copy of a record adds the drift to its ttl. A rolling restart makes copies of copies.
+const COPIES: u32 = 3;
 
 /// A lock that is on some members only, or lasts longer on some.
 struct Uneven {
     lock: Repairable,
     suspicion: Option<Suspicion>,
+    /// When its record expires, if that is a stray or will be one.
+    stray_left: Option<Duration>,
 }
 
 impl Coordinator {
@@ -54,6 +58,7 @@ impl Coordinator {
         let uneven = |(resource, token)| Uneven {
             lock: Repairable { coordinator: Arc::clone(self), resource, token },
             suspicion: None,
+            stray_left: None,
         };
         let mut locks: Vec<_> = primaries.uneven_records().into_iter().map(uneven).collect();
         if locks.is_empty() || obstacles.iter().any(|obstacle| obstacle.cause == Cause::FewVotes) {
@@ -75,10 +80,8 @@ impl Coordinator {
         }
 
         let mut obstacles = primaries.judge(false).obstacles;
-
-        if !locks.is_empty() {
-            obstacles.push(report(&locks));
-        }
+        let (strays, locks): (Vec<_>, Vec<_>) = locks.into_iter().partition(|lock| lock.stray_left.is_some());
+        obstacles.extend(report_locks(&locks).into_iter().chain(report_strays(&strays)));
         (obstacles, has_awaited_stray)
     }
 }
@@ -96,13 +99,14 @@ impl Uneven {
             // Shortening that record is unsafe, since a renewal may rely on it.
             self.lock.clone().follow();
         }
+        self.stray_left = found.longest().filter(|_| self.is_leftover(&found));
 
         let is_missing = found.is_obstructed() || !found.vacant().is_empty();
         if !is_missing || found.keeping(Duration::ZERO).is_empty() {
             // The read may have timed out on the very member that lacks the lock.
             let nodes = &self.lock.coordinator.nodes;
             let is_unproven = found.unknown().iter().any(|node| nodes[node.index()].takes_repairs());
-            return is_unproven.then_some(self);
+            return (is_unproven || self.stray_left.is_some()).then_some(self);
         }
         if found.may_be_held_for().is_none() {
             return self.check_stray(&found, asked).await;
@@ -116,6 +120,14 @@ impl Uneven {
             self.lock.clone().rescue();
         }
         Some(self)
+    }
+
+    /// Whether the record is a stray, or outlasts its lock by more than a copy does.
+    fn is_leftover(&self, found: &RepairTally) -> bool {
+        let coordinator = &self.lock.coordinator;
+        let of_copies = COPIES * coordinator.rules.bounds().drift.during(coordinator.longest());
+        let lefts = found.longest().zip(found.stray_in());
+        lefts.is_some_and(|(longest, lock_left)| lock_left.is_zero() || outlasts_lock(longest, lock_left + of_copies))
     }
 
     async fn check_stray(mut self, found: &RepairTally, asked: Moment) -> Option<Self> {
@@ -149,14 +161,30 @@ impl Uneven {
     }
 }
 
-/// Every user may read an obstacle, so only the log names the locks.
-fn report(locks: &[Uneven]) -> Obstacle {
-    for Uneven { lock, .. } in locks.iter().take(LOGGED_LOCKS) {
-        tracing::warn!(target: LOG_TARGET, key = text(lock.resource.lock_name()), "this lock is not on all members yet");
-    }
+fn report_locks(locks: &[Uneven]) -> Option<Obstacle> {
+    log_names(locks, "this lock is not on all members yet");
 
     let count = locks.len();
-    Cause::Unrepaired.because(format!(
+    let text = format!(
         "some held locks ({count}, named in the proxy's log) are not on all members; wait until they are repaired or released"
-    ))
+    );
+    (count > 0).then(|| Cause::Unrepaired.because(text))
+}
+
+fn report_strays(strays: &[Uneven]) -> Option<Obstacle> {
+    log_names(strays, "a record of this lock outlasts it");
+
+    let count = strays.len();
+    let seconds = strays.iter().filter_map(|stray| stray.stray_left).max()?.as_secs() + 1;
+    Some(Cause::Unrepaired.because(format!(
+        "some records ({count}, named in the proxy's log) outlast their locks; wait until those have ended and the records \
+         are deleted, or until the last expires in {seconds} s"
+    )))
+}
+
+/// Every user may read an obstacle, so only the log names the locks.
+fn log_names(locks: &[Uneven], message: &str) {
+    for Uneven { lock, .. } in locks.iter().take(LOGGED_LOCKS) {
+        tracing::warn!(target: LOG_TARGET, key = text(lock.resource.lock_name()), "{message}");
+    }
 }

@@ -11,26 +11,49 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dashmap::Entry;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::repair::{Repairable, complete_or, name};
+use crate::coordinator::Coordinator;
 use crate::limits::{REPAIR_DELAY, REPAIRS};
 use crate::lock::stray::Suspicion;
 use crate::lock::{
-    AdoptedRecord, Holder, InspectTally, InspectVote, Moment, NodeSet, ReadersVote, RepairStep, RepairTally,
+    AdoptedRecord, Holder, InspectTally, InspectVote, Moment, NodeSet, ReadersVote, RepairStep, RepairTally, Resource,
     SafetyBounds, Token,
 };
 use crate::primary::Voters;
 use crate::set::refill::is_proxy_token;
 
+impl Coordinator {
+    /// Whether an earlier renewal has found this lock lost, and has left a stray that is still followed.
+    pub(super) fn is_lost_stray(&self, resource: &Resource, token: &Token) -> bool {
+        self.keeping.followed.get(&name(resource, token)).is_some_and(|is_lost| *is_lost)
+    }
+}
+
 impl Repairable {
     /// Deletes this record in the background if it is a stray, or as soon as it becomes one.
     pub(crate) fn follow(self) {
+        self.follow_as(false);
+    }
+
+    /// The same after a renewal has found the lock lost. Until the record is gone, further renewals get no round: each
+    /// would prolong it, and so restart the wait.
+    pub(super) fn follow_lost(self) {
+        self.follow_as(true);
+    }
+
+    fn follow_as(self, is_lost: bool) {
         let followed = &self.coordinator.keeping.followed;
-        let name = name(&self.resource, &self.token);
-        if !is_stray_form(self.token.as_bytes()) || followed.len() >= REPAIRS || !followed.insert(name.clone()) {
+        if !is_stray_form(self.token.as_bytes()) || followed.len() >= REPAIRS {
             return;
+        }
+        let name = name(&self.resource, &self.token);
+        match followed.entry(name.clone()) {
+            Entry::Occupied(mut entry) => return *entry.get_mut() |= is_lost,
+            Entry::Vacant(entry) => drop(entry.insert(is_lost)),
         }
 
         Arc::clone(&self.coordinator).spawn(async move {
@@ -143,7 +166,7 @@ impl Repairable {
             return false;
         }
         if asked < suspicion.delete_at(bounds) {
-            self.bar(found).await;
+            suspicion.is_barred = suspicion.is_barred || self.bar(found).await;
             return false;
         }
 

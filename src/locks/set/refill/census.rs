@@ -30,6 +30,8 @@ struct Seen {
     incomplete: BTreeMap<Name, (Token, NodeSet)>,
     /// The records whose key outlasts that of a majority on some voter.
     outlasting: BTreeMap<Name, Token>,
+    /// Whether a record is missing from `incomplete` for lack of room.
+    has_overflowed: bool,
     /// The fingerprints of the tokens that a majority has under one key.
     held: HashSet<u64>,
     /// For each key, the voters that have a blocker or a released record.
@@ -52,9 +54,10 @@ impl Census {
     pub(super) fn enter(&self, node: NodeId, key: &[u8], record: &[u8]) {
         let Some((name, token)) = parse(key, record) else { return };
 
-        let Seen { incomplete, held, blocked, .. } = &mut *locked(&self.seen);
+        let Seen { incomplete, has_overflowed, held, blocked, .. } = &mut *locked(&self.seen);
         let is_full = incomplete.len() >= REPAIRS && !incomplete.contains_key(&name);
         if is_full {
+            *has_overflowed = true;
             return;
         }
         // Blockers too are marked as released.
@@ -112,8 +115,10 @@ impl Census {
     }
 
     pub(crate) fn uneven(self) -> Vec<(Resource, Token)> {
-        let Seen { mut incomplete, mut outlasting, held, blocked, with_data, lasting } =
+        let Seen { mut incomplete, mut outlasting, has_overflowed, held, blocked, with_data, lasting } =
             std::mem::take(&mut *locked(&self.seen));
+        // Only a record that all voters have is certainly no application's key.
+        outlasting.retain(|name, _| !has_overflowed && !incomplete.contains_key(name));
         incomplete.retain(|(resource, _), (_, nodes)| {
             lasting.get(resource.as_bytes()).is_none_or(|lasting| lasting.intersection(*nodes).is_empty())
         });

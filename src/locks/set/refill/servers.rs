@@ -36,7 +36,7 @@ use crate::primary::operation::Query;
 use crate::primary::own_keys::{GRACE_NEEDED_KEY, MARKER_KEY, OwnKeys};
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::primary::shared_members::{SharedMembers, parse_observation};
-use crate::primary::{Marker, NoVoteReason, RefillOrder, WallClock};
+use crate::primary::{Marker, NoVoteReason, RefillOrder};
 use crate::protocol::{Answer, encode_request, write_bulk, write_header};
 use crate::set::key_scan::escaped;
 use crate::settings::{PrimariesConfig, Refill, Upstream};
@@ -547,14 +547,11 @@ impl RefillWire {
         Ok(found)
     }
 
-    /// Returns how far the server's clock may have been set back: it is so far behind an earlier reading, or the others.
+    /// Returns how far the server's clock is behind an earlier reading. A constant offset prolongs no record.
     pub(super) fn clock_setback(&self, node: NodeId) -> Duration {
-        let now = self.clock.now();
         let status = &self.inboxes[node.index()].status;
-        let median = WallClock::lower_median(self.inboxes.iter().filter_map(|inbox| inbox.status.wall_clock(now)));
-
-        let latest = status.latest_reading().max(median.unwrap_or(0));
-        Duration::from_micros(status.wall_clock(now).map_or(0, |clock| latest.saturating_sub(clock.micros)))
+        let clock = status.wall_clock(self.clock.now());
+        Duration::from_micros(clock.map_or(0, |clock| status.latest_reading().saturating_sub(clock.micros)))
     }
 
     /// Returns the `PTTL` of each key.
