@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+
 use crate::config::{DEFAULT_USER, Users};
 use crate::net::Peer;
 use crate::router::{Patterns, ProxyPassword, Rights};
@@ -61,27 +63,9 @@ fn basic_credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     if !scheme.eq_ignore_ascii_case(b"Basic ") {
         return None;
     }
-    let decoded = decode_base64(encoded.trim_ascii())?;
+    let decoded = BASE64_STANDARD.decode(encoded.trim_ascii()).ok()?;
     let mut parts = decoded.splitn(2, |&byte| byte == b':');
     Some((parts.next()?.to_vec(), parts.next()?.to_vec()))
-}
-
-fn decode_base64(text: &[u8]) -> Option<Vec<u8>> {
-    const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-    let mut bytes = Vec::new();
-    let mut bits = 0_usize;
-    let mut count = 0;
-    for digit in text.iter().take_while(|&&digit| digit != b'=') {
-        bits = (bits << 6) | ALPHABET.iter().position(|letter| letter == digit)?;
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            bytes.push(u8::try_from(bits >> count).ok()?);
-            bits &= (1 << count) - 1;
-        }
-    }
-    Some(bytes)
 }
 
 #[cfg(test)]
