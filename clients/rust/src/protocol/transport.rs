@@ -95,7 +95,7 @@ impl RequestError {
 
     /// Returns the caller's error, if this one is known to be permanent.
     pub(crate) fn permanent(&self) -> Option<Error> {
-        const DENIED: &[&str] = &["NOAUTH", "WRONGPASS", "ERR AUTH", "NOPERM", "ERR unknown command"];
+        const DENIED: &[&str] = &["NOAUTH", "WRONGPASS", "ERR AUTH", "NOPERM", "DENIED", "ERR unknown command"];
         const INVALID: &[&str] = &["ERR invalid", "ERR key is", "ERR names beginning", "ERR value is"];
 
         if self.starts_with(DENIED) {
@@ -132,7 +132,9 @@ mod tests {
         ] {
             assert!(reply(text).is_transient() && reply(text).permanent().is_none(), "{text}");
         }
-        for text in ["NOAUTH Authentication required.", "ERR unknown command 'RLOCK', with args"] {
+        for text in
+            ["NOAUTH Authentication required.", "DENIED protected mode", "ERR unknown command 'RLOCK', with args"]
+        {
             assert_eq!(reply(text).permanent(), Some(Error::Denied(text.to_owned())));
         }
 
