@@ -182,7 +182,7 @@ class Chart(unittest.TestCase):
         for values in [
             {"config": {"auth": {"allow_anonymous": True}}},
             {"config": {"auth": {"password": "${PASSWORD}"}}},
-            {"config": {"upstream": "cache:6379"}},
+            {"config": {"upstream": "cache:6379"}, "auth": {"secretName": "", "byUpstream": True}},
             {"env": [{"name": "REDLOCK_PROXY_AUTH__PASSWORD_FILE", "value": "/vault/password"}]},
         ]:
             with self.subTest(values):
@@ -196,6 +196,8 @@ class Chart(unittest.TestCase):
             ({**DRAGONFLY, "config": {"admin": {"listen": 7000}}}, "config.admin.listen"),
             ({**DRAGONFLY, "config": {"auth": {"password": "secret"}}}, "auth.secretName"),
             ({**DRAGONFLY, "auth": {"secretName": ""}}, "config.auth.allow_anonymous"),
+            ({**DRAGONFLY, "auth": {"secretName": ""}, "config": {"upstream": "cache:6379"}}, "auth.byUpstream"),
+            ({**DRAGONFLY, "auth": {"secretName": "", "byUpstream": True}}, "config.upstream"),
             ({**DRAGONFLY, "replicaCount": 3}, "replicaCount"),
             ({"dragonfly": {"enabled": True, "antiAffinity": "hard"}}, "required.*preferred"),
         ]:

@@ -28,11 +28,13 @@ config:
   log:
     format: json
 
-# The existing Secret with the password that clients send. With an empty name, the chart sets no password, and `config`
-# needs `users`, an upstream that requires a password, or `auth.allow_anonymous`.
+# The existing Secret with the password that clients send. With an empty name, the chart sets no password, and needs
+# `byUpstream`, `config.users` or `config.auth.allow_anonymous`.
 auth:
   secretName: redlock-proxy
   secretKey: password
+  # Confirms that `config.upstream` requires a password, which clients send. The chart cannot check that.
+  byUpstream: false
 # An existing Secret of type kubernetes.io/tls. If it is set, clients must connect with TLS.
 tls:
   secretName: ""

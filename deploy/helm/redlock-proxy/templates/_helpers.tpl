@@ -71,9 +71,12 @@
 
 {{- /* Such proxies would pass their probes, so a rolling update would go on until no client is served. */ -}}
 {{- $auth := $config.auth | default dict -}}
-{{- $hasVariable := regexMatch "\"REDLOCK_PROXY_(AUTH__|USERS|UPSTREAM\")" (toJson .Values.env) -}}
-{{- if not (or $auth.password $auth.password_file $auth.allow_anonymous $config.users $config.upstream $hasVariable) -}}
-  {{- fail "without a password, the proxy refuses other pods: set auth.secretName, config.users or config.auth.allow_anonymous" -}}
+{{- $env := toJson .Values.env -}}
+{{- $hasVariable := regexMatch "\"REDLOCK_PROXY_(AUTH__|USERS)" $env -}}
+{{- $hasUpstream := or $config.upstream (contains "\"REDLOCK_PROXY_UPSTREAM\"" $env) -}}
+{{- $usesUpstream := and .Values.auth.byUpstream $hasUpstream -}}
+{{- if not (or $auth.password $auth.password_file $auth.allow_anonymous $config.users $hasVariable $usesUpstream) -}}
+  {{- fail "without a password, the proxy refuses other pods: set auth.secretName, config.users or config.auth.allow_anonymous, or auth.byUpstream=true if config.upstream requires a password" -}}
 {{- end -}}
 {{- toYaml $config -}}
 {{- end }}
