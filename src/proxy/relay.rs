@@ -74,6 +74,8 @@ pub struct Upstreams {
     /// Whether any configuration since the start has left authentication to the upstream. Health checks then also ask
     /// without the configured password. Otherwise they do not, since the server would count each refusal as an error.
     has_untrusted_clients: AtomicBool,
+    /// When the last probe for new clients began. It is locked while one is in flight.
+    last_auth_probe: tokio::sync::Mutex<Option<Instant>>,
     chosen: watch::Sender<Chosen>,
     attachments: Arc<Attachments>,
     /// Whether clients share upstream connections for commands that have one reply, never block and leave no connection
@@ -124,6 +126,7 @@ impl Upstreams {
             chosen: Chosen::new(&upstream),
             secrets: UpstreamSecrets::of(&upstream),
             has_untrusted_clients: (!config.all_users().are_trusted()).into(),
+            last_auth_probe: tokio::sync::Mutex::default(),
             upstream,
             attachments: Arc::default(),
             is_sharing: config.upstream_sharing == UpstreamSharing::On,
@@ -186,6 +189,7 @@ impl Upstreams {
             Err(error) if is_withheld && error.requires_password() => {
                 self.health.set_auth_requirement(AuthRequirement::Password);
             }
+            Err(error) if error.needs_named_user() => {}
             Err(error) => {
                 self.counters.relay_connect_failures.increment();
                 // A client's outdated password does not make the server unhealthy.
@@ -267,7 +271,7 @@ impl Upstreams {
 
     /// Returns whether `credentials` are empty and the upstream is known to require a password.
     fn needs_password_for(&self, credentials: &Credentials) -> bool {
-        credentials.0.is_empty() && self.auth_requirement() == AuthRequirement::Password
+        credentials.0.is_empty() && self.auth_requirement().needs_password()
     }
 
     /// Applies a reloaded configuration.
@@ -275,7 +279,6 @@ impl Upstreams {
         self.pools.unread.set_limits(&config.limits);
         self.needs_own_password.store(config.answers_auth(), Ordering::Relaxed);
         if !config.all_users().are_trusted() && !self.has_untrusted_clients.swap(true, Ordering::Relaxed) {
-            self.health.is_checked.send_replace(false);
             self.health.request_check();
         }
     }
@@ -285,10 +288,28 @@ impl Upstreams {
         self.secrets
     }
 
-    /// Waits for the first health check, but no longer than for a reply to one of the proxy's own queries.
-    pub async fn first_check(&self) {
-        let mut is_checked = self.health.is_checked.subscribe();
-        let _ = timeout(self.answer_timeout, is_checked.wait_for(|is_checked| *is_checked)).await;
+    /// Updates [`Self::auth_requirement`] with a probe that begins after this call, unless the upstream does not answer
+    /// in time. Concurrent callers share a probe, so a crowd of new clients needs only one connection at a time.
+    pub async fn refresh_auth_requirement(&self) {
+        let called_at = Instant::now();
+        let refresh = async {
+            let mut last_probe = self.last_auth_probe.lock().await;
+            if last_probe.is_some_and(|began_at| began_at > called_at) || self.recent_failure().is_some() {
+                return;
+            }
+            let began_at = Instant::now();
+            if let Ok(auth) = self.probe_anonymously().await {
+                self.health.set_auth_requirement(auth);
+            }
+            *last_probe = Some(began_at);
+        };
+        let _ = timeout(self.answer_timeout, refresh).await;
+    }
+
+    async fn probe_anonymously(&self) -> Result<AuthRequirement, OpenError> {
+        let (_, server) = self.chosen_server().await?;
+        let mut conversation = dial::reach(&server, &self.tcp, self.connect_timeout, self.reply_nesting).await?;
+        dial::anonymous_requirement(&mut conversation, &server).await
     }
 
     /// Asks the upstream whether it requires a password that its address does not have.
@@ -347,21 +368,24 @@ impl Upstreams {
         if self.is_sharing { SHARED_NESTING } else { self.reply_nesting }
     }
 
-    /// Returns the upstream's generation, and the server to connect to.
+    /// Returns the upstream's generation, and the server to connect to. Replicas take turns.
+    async fn server(&self) -> Result<(u64, Arc<Endpoint>), OpenError> {
+        let (generation, chosen) = self.chosen_server().await?;
+        Ok((generation, self.replicas.as_ref().and_then(ReadServers::next).unwrap_or(chosen)))
+    }
+
+    /// Returns the upstream's generation, and the server that the health checks have selected.
     ///
     /// Waits for up to `connect_timeout` if no server has been selected yet, or a failover has just been
     /// announced.
-    async fn server(&self) -> Result<(u64, Arc<Endpoint>), OpenError> {
+    async fn chosen_server(&self) -> Result<(u64, Arc<Endpoint>), OpenError> {
         let mut chosen = self.chosen.subscribe();
         let settled =
             chosen.wait_for(|chosen| !chosen.is_outdated && !matches!(chosen.server, ChosenServer::Undetermined));
         // The channel cannot close: `self` owns the sender.
         let chosen = timeout(self.connect_timeout, settled).await.ok().and_then(Result::ok);
         match chosen.as_deref() {
-            Some(Chosen { generation, server: ChosenServer::Is(server), .. }) => Ok((
-                *generation,
-                self.replicas.as_ref().and_then(ReadServers::next).unwrap_or_else(|| Arc::clone(server)),
-            )),
+            Some(Chosen { generation, server: ChosenServer::Is(server), .. }) => Ok((*generation, Arc::clone(server))),
             Some(Chosen { server: ChosenServer::Missing(error), .. }) => Err(error.clone()),
             _ => Err(OpenError::missing("no primary", ["no server has answered yet".to_owned()])),
         }
@@ -433,7 +457,7 @@ impl Upstreams {
     pub fn why_clients_are_unverified(&self) -> Option<String> {
         let last_error = self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner);
         match (self.auth_requirement(), &*last_error) {
-            (AuthRequirement::NoPassword, _) | (AuthRequirement::Password, None) => None,
+            (AuthRequirement::NoPassword, _) | (AuthRequirement::Password | AuthRequirement::NamedUser, None) => None,
             // A client brings the password that the health check lacks.
             (_, Some(error)) => (!error.requires_password()).then(|| error.text()),
             (AuthRequirement::Unknown, None) => Some("it has not answered yet".to_owned()),
@@ -463,7 +487,6 @@ impl Upstreams {
         loop {
             let check = async {
                 let interval = self.check_health(&mut logged).await;
-                self.health.is_checked.send_replace(true);
                 self.pools.prune();
                 tokio::select! {
                     () = self.wait_for_check_trigger() => {}
@@ -523,6 +546,7 @@ impl Upstreams {
             Ok(check) => check,
             Err(error) => {
                 self.health.record_failure(&error);
+                self.health.set_auth_requirement(error.anonymous);
                 if logged.replace(UpstreamState::Down) != Some(UpstreamState::Down) {
                     let is_plain = self.chosen.borrow().server().is_none_or(|server| server.tls.is_none());
                     let hint = error.plain_hint.filter(|_| is_plain);
@@ -542,8 +566,7 @@ impl Upstreams {
         if check.auth == AuthRequirement::Password && self.needs_own_password.swap(false, Ordering::Relaxed) {
             tracing::warn!("{LACKS_PASSWORD}");
         }
-        if check.anonymous == AuthRequirement::Password && self.relays_holders_passwords.swap(false, Ordering::Relaxed)
-        {
+        if check.anonymous.needs_password() && self.relays_holders_passwords.swap(false, Ordering::Relaxed) {
             tracing::warn!("{UPSTREAM_CHECKS_PASSWORDS}");
         }
         let is_replica = matches!(check.role, Ok(Role::Replica { .. }));
@@ -620,13 +643,21 @@ pub enum AuthRequirement {
     NoPassword,
     /// The upstream requires a password: it refuses clients that have not authenticated.
     Password,
+    /// The upstream's `default` user needs no password, but may run neither `ECHO` nor `GET`. Clients must log in as
+    /// another user.
+    NamedUser,
+}
+
+impl AuthRequirement {
+    /// Returns whether the upstream is known to refuse clients that have sent no password.
+    pub fn needs_password(self) -> bool {
+        matches!(self, Self::Password | Self::NamedUser)
+    }
 }
 
 #[derive(Debug, Default)]
 struct UpstreamHealth {
     is_up: AtomicBool,
-    /// Whether a health check has ended, with any result, since the start or since `has_untrusted_clients` was set.
-    is_checked: watch::Sender<bool>,
     /// Whether what is known about the upstream's password requirement is current. Set when the server replies, and
     /// cleared when a connection fails or is lost, since the server may then have been replaced or reconfigured.
     is_confirmed: AtomicBool,
@@ -703,7 +734,8 @@ impl UpstreamHealth {
         match self.auth.load(Ordering::Relaxed) {
             0 => AuthRequirement::Unknown,
             1 => AuthRequirement::NoPassword,
-            _ => AuthRequirement::Password,
+            2 => AuthRequirement::Password,
+            _ => AuthRequirement::NamedUser,
         }
     }
 
@@ -712,6 +744,7 @@ impl UpstreamHealth {
             AuthRequirement::Unknown => return,
             AuthRequirement::NoPassword => 1,
             AuthRequirement::Password => 2,
+            AuthRequirement::NamedUser => 3,
         };
         self.auth.store(number, Ordering::Relaxed);
     }

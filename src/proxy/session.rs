@@ -47,7 +47,7 @@ use self::adopted::Refresh;
 use self::client::{ClientStage, ClientStream, ClientTimer, earlier};
 use self::closing::Idle;
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
-use self::protection::{Origin, needs_admission};
+use self::protection::Origin;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
 pub use self::service::{ServerInfo, Service};
 use self::session_locks::{HeldLocks, SessionLocks};
@@ -77,9 +77,9 @@ pub fn follow_mode(script: &[u8]) {
 
 /// Serves a new client until its connection is closed and all its commands have completed.
 async fn serve(service: Arc<Service>, socket: Socket, peer: Peer, origin: Origin, id: u64) {
-    if let Some(upstreams) = origin.awaited_upstream(&service) {
+    if let Some(upstreams) = origin.upstream_to_probe(&service) {
         // Boxed, so that the wait's memory is freed before the session begins.
-        Box::pin(upstreams.first_check()).await;
+        Box::pin(upstreams.refresh_auth_requirement()).await;
     }
     // Boxed: a future reserves space for a value at every move.
     let session = Box::new(Session::new(service, socket, &peer, origin, id));
@@ -400,7 +400,6 @@ impl Session {
             return self.refuse(error);
         }
         match route {
-            Route::Lock(command) if !self.is_admitted && needs_admission(&command) => self.refuse_unverified(),
             Route::Lock(command @ (LockCommand::Adoption(_) | LockCommand::Switch(_))) => self.enter(command, now),
             Route::Lock(_) if !self.service.coordinator.has_primaries() => {
                 self.reply(&CommandError::NoPrimaries.into());

@@ -56,7 +56,9 @@ async fn proxy_that_locks_without_its_upstream_is_ready() {
 
     let locks = format!("127.0.0.1:{}", free_port());
     let listener = format!("{{address: '{locks}', locks_only: true}}");
-    let both = start(options("127.0.0.1:1").await.argument("--listen").argument(listener)).await;
+    let both =
+        start(options("127.0.0.1:1").await.set("auth.allow_anonymous", true).argument("--listen").argument(listener))
+            .await;
     assert_eq!(get(&admin_address(&both).await, "/ready").await.status, 200);
     assert!(run_program(PROXY, &["ping", "--ready", &locks], &[]).await.status.success());
     assert_eq!(both.counter("ready").await, 0);

@@ -9,7 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::sharing::monitors::record_internal;
 use super::{Attachment, AuthRequirement, Line};
 use crate::command::printable;
-use crate::config::{Address, Endpoint, Tcp};
+use crate::config::{Address, DEFAULT_USER, Endpoint, Tcp};
 use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
 use crate::net::{Conversation, auth_command, connect};
 use crate::protocol::{Answer, Version};
@@ -64,6 +64,13 @@ impl ConfiguredPassword {
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Credentials(pub Vec<Bytes>);
 
+impl Credentials {
+    /// Returns whether they name a user other than `default`, which may accept any password.
+    pub fn has_named_user(&self) -> bool {
+        matches!(self.0.as_slice(), [user, _] if user != DEFAULT_USER.as_bytes())
+    }
+}
+
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.0.is_empty() { "none" } else { "<redacted>" })
@@ -95,6 +102,8 @@ pub struct OpenError {
     is_fail_fast: bool,
     /// The advice that applies if the connection was in plaintext.
     pub(crate) plain_hint: Option<&'static str>,
+    /// What the failed attempt has shown about clients without a password.
+    pub(crate) anonymous: AuthRequirement,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,7 +141,17 @@ impl fmt::Display for OpenReason {
 
 impl OpenError {
     fn new(address: impl fmt::Display, reason: OpenReason) -> Self {
-        Self { address: address.to_string(), reason, is_fail_fast: false, plain_hint: None }
+        Self {
+            address: address.to_string(),
+            reason,
+            is_fail_fast: false,
+            plain_hint: None,
+            anonymous: AuthRequirement::Unknown,
+        }
+    }
+
+    pub(crate) fn with_anonymous(self, anonymous: AuthRequirement) -> Self {
+        Self { anonymous, ..self }
     }
 
     pub(crate) fn timed_out(address: impl fmt::Display, after: Duration) -> Self {
@@ -202,6 +221,12 @@ impl OpenError {
     /// Returns whether the server replied `NOAUTH`.
     pub fn requires_password(&self) -> bool {
         matches!(&self.reason, OpenReason::Rejected(words) if words.starts_with("NOAUTH"))
+    }
+
+    /// Returns whether the server refused the handshake to its `default` user, so that another user may succeed.
+    pub fn needs_named_user(&self) -> bool {
+        self.anonymous == AuthRequirement::NamedUser
+            && self.rejection().is_some_and(|words| words.starts_with("NOPERM"))
     }
 
     /// Returns whether the server refused the password that was sent.
@@ -308,21 +333,36 @@ pub(crate) async fn set_up(
         record_internal(&server.transport, words);
     }
     if let Some(words) = server.set_up(&script).await.map_err(failed)? {
-        return Err(OpenError::rejected(&endpoint.address, &words));
+        let is_default =
+            options.configured_password == ConfiguredPassword::Withheld && !options.credentials.has_named_user();
+        let is_denied = is_default && words.starts_with(b"NOPERM");
+        let anonymous = if is_denied { AuthRequirement::NamedUser } else { AuthRequirement::Unknown };
+        return Err(OpenError::rejected(&endpoint.address, &words).with_anonymous(anonymous));
     }
     for words in optional {
         record_internal(&server.transport, &words);
         server.set_up(&[words]).await.map_err(failed)?;
     }
     let has_answered = options.probe || !script.is_empty();
-    let is_authenticated = options.probe
-        && match probe(&mut server, endpoint).await? {
-            Some(words) if rejects_connection(&words) => {
-                return Err(OpenError::rejected(&endpoint.address, &words));
-            }
-            refusal => refusal.is_none_or(|words| implies_authenticated(&words)),
-        };
+    let is_authenticated = options.probe && shows_authentication(&mut server, endpoint, options).await?;
     Ok(Dialled { server, is_authenticated, has_answered })
+}
+
+/// Probes whether a connection that was set up with `options` is authenticated, or needs no password.
+async fn shows_authentication(
+    server: &mut Conversation,
+    endpoint: &Endpoint,
+    options: &ConnectOptions,
+) -> Result<bool, OpenError> {
+    let Some(refusal) = probe(server, endpoint).await? else { return Ok(true) };
+    if rejects_connection(&refusal) {
+        return Err(OpenError::rejected(&endpoint.address, &refusal));
+    }
+    let has_user = options.configured_password.auth_command(endpoint).is_some() || options.credentials.has_named_user();
+    if refusal.starts_with(b"NOPERM") && !has_user {
+        return may_read(server, endpoint).await;
+    }
+    Ok(implies_authenticated(&refusal))
 }
 
 /// Sends a request on the proxy's own behalf, hidden from clients' `MONITOR`, and returns the reply.
@@ -331,18 +371,45 @@ pub(crate) async fn query_internal(server: &mut Conversation, words: &[&[u8]]) -
     server.ask(words).await
 }
 
-/// Sends an `ECHO` to find out whether the server requires clients to authenticate. The connection must have sent no
-/// password except the one configured for the proxy.
+/// Sends an `ECHO` to find out whether the server requires a password that the connection has not sent.
 pub(crate) async fn auth_requirement(
     server: &mut Conversation,
     endpoint: &Endpoint,
 ) -> Result<AuthRequirement, OpenError> {
-    match probe(server, endpoint).await? {
-        None => Ok(AuthRequirement::NoPassword),
-        Some(words) if implies_authenticated(&words) => Ok(AuthRequirement::NoPassword),
-        Some(words) if words.starts_with(b"NOAUTH") => Ok(AuthRequirement::Password),
-        Some(words) => Err(OpenError::rejected(&endpoint.address, &words)),
+    requirement_of(probe(server, endpoint).await?.as_deref(), endpoint)
+}
+
+/// Like [`auth_requirement`], for a connection that has sent no password. It also detects a `default` user that is
+/// locked out by its permissions.
+pub(crate) async fn anonymous_requirement(
+    server: &mut Conversation,
+    endpoint: &Endpoint,
+) -> Result<AuthRequirement, OpenError> {
+    let refusal = probe(server, endpoint).await?;
+    if refusal.as_ref().is_some_and(|words| words.starts_with(b"NOPERM")) && !may_read(server, endpoint).await? {
+        return Ok(AuthRequirement::NamedUser);
     }
+    requirement_of(refusal.as_deref(), endpoint)
+}
+
+fn requirement_of(refusal: Option<&[u8]>, endpoint: &Endpoint) -> Result<AuthRequirement, OpenError> {
+    match refusal {
+        None => Ok(AuthRequirement::NoPassword),
+        Some(words) if implies_authenticated(words) => Ok(AuthRequirement::NoPassword),
+        Some(words) if words.starts_with(b"NOAUTH") => Ok(AuthRequirement::Password),
+        Some(words) => Err(OpenError::rejected(&endpoint.address, words)),
+    }
+}
+
+/// Returns whether the connection's user may run `GET`, which tells an ordinary user that only lacks `ECHO` from one
+/// without rights.
+async fn may_read(server: &mut Conversation, endpoint: &Endpoint) -> Result<bool, OpenError> {
+    let answer = query_internal(server, &[b"GET", b"redlock-proxy:probe"]).await;
+    Ok(match answer.map_err(|error| OpenError::system(&endpoint.address, &error))? {
+        // Redis and Valkey check the command first, and refuse a key with "no permissions to access".
+        Answer::Error(words) if words.starts_with(b"NOPERM") => sanitize(&words).contains(" to access "),
+        _ => true,
+    })
 }
 
 /// Returns whether the server's error reply `error` shows that the connection is authenticated, because it is about ACL

@@ -216,13 +216,20 @@ impl Upstreams {
         let check = async {
             self.reject_own(server).await?;
             let mut conversation = self.reach(server).await?;
+            let has_untrusted_clients = self.has_untrusted_clients.load(Ordering::Relaxed);
             let mut anonymous = AuthRequirement::Unknown;
-            if server.password.is_some() && self.has_untrusted_clients.load(Ordering::Relaxed) {
-                anonymous = dial::auth_requirement(&mut conversation, server).await?;
+            if server.password.is_some() && has_untrusted_clients {
+                anonymous = dial::anonymous_requirement(&mut conversation, server).await?;
             }
 
-            let mut conversation = dial::set_up(conversation, server, None, &ConnectOptions::default()).await?.server;
-            let auth = dial::auth_requirement(&mut conversation, server).await?;
+            // The login also fails if the server has lost its password, which protected mode must learn.
+            let login = dial::set_up(conversation, server, None, &ConnectOptions::default()).await;
+            let mut conversation = login.map_err(|error| error.with_anonymous(anonymous))?.server;
+            let auth = if server.password.is_none() && has_untrusted_clients {
+                dial::anonymous_requirement(&mut conversation, server).await?
+            } else {
+                dial::auth_requirement(&mut conversation, server).await?
+            };
             if server.password.is_none() {
                 anonymous = auth;
             }

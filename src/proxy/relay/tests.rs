@@ -29,6 +29,7 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         chosen: Chosen::new(&upstream),
         secrets: UpstreamSecrets::of(&upstream),
         has_untrusted_clients: false.into(),
+        last_auth_probe: tokio::sync::Mutex::default(),
         upstream,
         attachments: Arc::default(),
         is_sharing: false,

@@ -4,17 +4,18 @@
 //! certificate, so it cannot refuse another machine, and it never sees the clients of a `locks_only` address. The proxy
 //! refuses those itself, unless `auth.allow_anonymous` is set.
 //!
+//! The upstream's password can be added or removed at any time, so a client whose admission depends on it waits for a
+//! probe that began after it connected. The last answer counts only if that probe fails.
+//!
 //! As in Redis, a refused client gets `DENIED` and is disconnected, and an admitted one stays so. The error answers the
 //! first request, because some libraries discard a reply that they have not asked for.
 
 use super::client::ClientStage;
 use super::{Service, Session};
-use crate::command::LockCommand;
-use crate::config::Listen;
+use crate::config::{Listen, UpstreamDown};
 use crate::net::Peer;
 use crate::protocol::Reply;
 use crate::relay::{AuthRequirement, Upstreams};
-use crate::router::Rights;
 
 const REMOTE: &str = "DENIED redlock-proxy is running in protected mode: without a password, it serves only loopback \
     addresses and Unix sockets. Set auth.password, or auth.allow_anonymous on a trusted network";
@@ -25,7 +26,7 @@ const LOCKS_ONLY: &str = "DENIED the upstream requires a password, which a locks
 const CERTIFICATE: &str = "DENIED the proxy has a client certificate for the upstream, which it does not use for \
     anonymous clients. Set auth.password, or auth.allow_anonymous";
 
-/// Clients retry after this error code.
+/// The packages and `run` retry after this error code.
 const UNVERIFIED: &str = "UPSTREAMDOWN the upstream has not answered yet, so it is unknown whether this client needs a \
     password. Set auth.password, or auth.allow_anonymous";
 
@@ -42,9 +43,8 @@ pub(super) struct Origin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Admit,
-    /// The client may take, extend and release locks, but not see or break others' locks. So a `locks_only` address works
-    /// if the proxy starts while its upstream is down.
-    OnlyLock,
+    /// The upstream has not answered yet, so the client is disconnected as in an outage, and may retry.
+    Unavailable,
     /// The client is disconnected with this error.
     Refuse(&'static str),
 }
@@ -59,51 +59,41 @@ impl Origin {
         }
     }
 
-    /// Returns the upstream, if its first health check may change how this client is treated.
-    pub(super) fn awaited_upstream(self, service: &Service) -> Option<&Upstreams> {
-        let upstreams = service.protecting_upstream()?;
-        if upstreams.auth_requirement() != AuthRequirement::Unknown || service.current_users().are_trusted() {
-            return None;
-        }
-        let is_certain = self.verdict(Some(upstreams)) == Verdict::Admit && !upstreams.secrets().has_password;
-        (!is_certain).then_some(upstreams)
+    /// Returns the upstream, if it must be probed before this client is served.
+    pub(super) fn upstream_to_probe(self, service: &Service) -> Option<&Upstreams> {
+        let upstreams = service.protecting_upstream().filter(|_| !service.current_users().are_trusted())?;
+        let is_unknown = upstreams.auth_requirement() == AuthRequirement::Unknown;
+        // A `locks_only` address must not wait for a slow upstream, so it relies on the health checks.
+        let needs_probe = if self.is_locks_only {
+            is_unknown
+        } else {
+            !self.needs_no_password(Some(upstreams)) || (is_unknown && upstreams.secrets().has_password)
+        };
+        needs_probe.then_some(upstreams)
+    }
+
+    /// Returns whether the client may be served if no password protects the upstream.
+    fn needs_no_password(self, upstreams: Option<&Upstreams>) -> bool {
+        let lends_certificate = upstreams.is_some_and(|upstreams| upstreams.secrets().has_certificate);
+        self.has_certificate || (self.is_local && !lends_certificate)
     }
 
     fn verdict(self, upstreams: Option<&Upstreams>) -> Verdict {
         let auth = upstreams.map_or(AuthRequirement::NoPassword, Upstreams::auth_requirement);
-        if self.is_locks_only && upstreams.is_some_and(requires_password) {
-            return Verdict::Refuse(LOCKS_ONLY);
-        }
-        // The upstream checks the password of every client that can reach it.
-        if auth == AuthRequirement::Password {
-            return Verdict::Admit;
+        if auth.needs_password() {
+            // The upstream checks the password of every client that can reach it.
+            return if self.is_locks_only { Verdict::Refuse(LOCKS_ONLY) } else { Verdict::Admit };
         }
 
-        let lends_certificate = upstreams.is_some_and(|upstreams| upstreams.secrets().has_certificate);
-        let is_allowed = self.has_certificate || (self.is_local && !lends_certificate);
-        match (is_allowed, auth == AuthRequirement::Unknown) {
-            (true, true) if self.is_locks_only => Verdict::OnlyLock,
-            (true, _) => Verdict::Admit,
-            (false, true) if !self.is_locks_only => Verdict::Refuse(UNVERIFIED),
-            (false, _) if self.is_local => Verdict::Refuse(CERTIFICATE),
-            (false, _) => Verdict::Refuse(REMOTE),
+        let is_unknown = auth == AuthRequirement::Unknown;
+        match self.needs_no_password(upstreams) {
+            true if is_unknown && self.is_locks_only => Verdict::Refuse(UNVERIFIED),
+            true => Verdict::Admit,
+            false if is_unknown && !self.is_locks_only => Verdict::Unavailable,
+            false if self.is_local => Verdict::Refuse(CERTIFICATE),
+            false => Verdict::Refuse(REMOTE),
         }
     }
-}
-
-/// Returns whether the upstream requires a password. Until it has answered, one in its address is taken as proof.
-pub(super) fn requires_password(upstreams: &Upstreams) -> bool {
-    match upstreams.auth_requirement() {
-        AuthRequirement::Password => true,
-        AuthRequirement::NoPassword => false,
-        AuthRequirement::Unknown => upstreams.secrets().has_password,
-    }
-}
-
-/// Returns whether `command` needs more than the right to lock.
-#[cold]
-pub(super) fn needs_admission(command: &LockCommand) -> bool {
-    Rights { lock: Rights::all().lock, ..Rights::default() }.check(command).is_err()
 }
 
 impl Session {
@@ -117,21 +107,23 @@ impl Session {
             return;
         }
 
-        match self.origin.verdict(self.service.protecting_upstream()) {
-            Verdict::Admit => self.is_admitted = true,
-            Verdict::OnlyLock => {}
-            Verdict::Refuse(error) => {
-                self.service.report_denial(self.connection.client(), error);
-                self.reply(&Reply::Error(error.into()));
-                self.client.stage = ClientStage::Stopped;
+        let upstreams = self.service.protecting_upstream();
+        let verdict = self.origin.verdict(upstreams);
+        let error = match verdict {
+            Verdict::Admit => {
+                self.is_admitted = true;
+                return;
             }
-        }
-    }
+            Verdict::Unavailable => UNVERIFIED,
+            Verdict::Refuse(error) => error,
+        };
+        self.service.report_denial(self.connection.client(), error);
 
-    /// Refuses a command for which the client is not admitted yet, and keeps its connection.
-    #[cold]
-    pub(super) fn refuse_unverified(&mut self) {
-        self.service.report_denial(self.connection.client(), UNVERIFIED);
-        self.reply(&Reply::Error(UNVERIFIED.into()));
+        // Libraries reconnect after a close, but most do not retry after an error reply.
+        let closes_in_outage = upstreams.is_some_and(|upstreams| upstreams.when_down() == UpstreamDown::Close);
+        if verdict != Verdict::Unavailable || !closes_in_outage {
+            self.reply(&Reply::Error(error.into()));
+        }
+        self.client.stage = ClientStage::Stopped;
     }
 }

@@ -12,7 +12,6 @@ use tokio::sync::{Semaphore, watch};
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
 use super::adopted::{NameChecks, Peers, SetnxLocks, Switches, UpstreamProbe};
 use super::objections::Objections;
-use super::protection::requires_password;
 use super::upstream::Unblocker;
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
@@ -32,7 +31,7 @@ use crate::lock::Moment;
 use crate::net::Peer;
 use crate::primary::{MaxTtl, Primaries};
 use crate::protocol::{HASH_REMEDY, RequestLimits};
-use crate::relay::Upstreams;
+use crate::relay::{AuthRequirement, Upstreams};
 use crate::router::{ProxyPassword, SessionMode};
 use crate::telemetry::{DROPPED_LINES, text};
 
@@ -207,7 +206,8 @@ impl Service {
         let users = self.users.borrow();
         let checks_passwords = users.proxy_password() == ProxyPassword::Required;
         let logs_clients_in = users.are_trusted() && upstreams.secrets().has_password;
-        let serves_locks_only = self.counts_locks_only && (users.are_trusted() || !requires_password(upstreams));
+        let is_open = upstreams.auth_requirement() == AuthRequirement::NoPassword;
+        let serves_locks_only = self.counts_locks_only && (users.are_trusted() || is_open);
         (!checks_passwords && !logs_clients_in && !serves_locks_only).then_some(upstreams)
     }
 

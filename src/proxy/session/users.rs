@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::Session;
 use super::client::ClientStage;
-use crate::config::Users;
+use crate::config::{DEFAULT_USER, Users};
 use crate::router::Rights;
 
 /// A session's subscription to the users of the current configuration.
@@ -54,6 +54,11 @@ impl Session {
         let users = self.user_updates.take();
         // Without `users`, a new `auth.password` applies only to new connections.
         if !users.are_configured() && !self.connection.has_users() {
+            // An anonymous client's upstream connection may be logged in with the proxy's password.
+            let is_anonymous = self.connection.is_trusted() && !self.connection.is_authenticated_by_proxy();
+            if is_anonymous && !users.allows_anonymous() {
+                self.expel(DEFAULT_USER, "auth.allow_anonymous was turned off");
+            }
             return;
         }
         let Some(previous) = self.connection.set_users(users) else {
@@ -68,9 +73,13 @@ impl Session {
             }
             Some(_) => return,
         };
+        self.expel(&previous.name, reason);
+    }
+
+    /// Logs the connection out of `user`, and closes it.
+    fn expel(&mut self, user: &str, reason: &str) {
         self.connection.set_user(None);
         if self.client.stage != ClientStage::Broken {
-            let user = &*previous.name;
             let client = self.connection.client().named();
             tracing::info!(user, client, "closing a client: {reason}");
             self.abort();

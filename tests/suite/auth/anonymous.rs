@@ -103,6 +103,19 @@ async fn clients_keep_the_configured_database_and_their_own_user() {
             assert_eq!(client.call(&["SELECT", "0"]).await, Value::ok());
             assert!(client.call(&["GET", "shop:cart"]).await.is_null());
         }
+
+        let mut client = ByteClient::connect(proxy.address()).await;
+        assert_eq!(client.call(&["RESET"]).await, Value::simple("RESET"));
+        assert_eq!(client.call(&["AUTH", "shop", "own"]).await, Value::ok());
+        client.send_raw("SELECT 99\r\n").await;
+        client.send_raw("AUTH shop own\r\nGET shop:cart\r\nMULTI\r\nAUTH shop own\r\nEXEC\r\nGET shop:cart\r\n").await;
+        let replies = client.read_replies(7).await;
+        assert!(replies[0].is_error());
+        assert_eq!([&replies[2], &replies[6]], [&Value::bulk("apples"); 2], "{sharing}");
+
+        let mut client = ByteClient::connect(proxy.address()).await;
+        assert_eq!(client.call(&["QUIT"]).await, Value::ok());
+        client.expect_closed().await;
     }
 }
 
@@ -116,6 +129,63 @@ async fn upstream_with_an_open_default_user_needs_no_password() {
     for address in [proxy.address(), locks_only] {
         assert_locks(&mut ByteClient::connect(address).await).await;
     }
+}
+
+/// Starts a server with the user `app`, and a `default` user that needs no password and has only these `rights`.
+pub(super) async fn with_default_rights(rights: &[&str]) -> Server {
+    // Dragonfly refuses `AUTH` to a user without rights.
+    let server = Server::start(Kind::Redis, ServerOptions::default()).await;
+    assert_eq!(server.command(&["ACL", "SETUSER", "app", "on", ">own", "~*", "+@all"]).await, Value::ok());
+    assert_eq!(server.command(&[&["ACL", "SETUSER", "default", "-@all"], rights].concat()).await, Value::ok());
+    server
+}
+
+#[tokio::test]
+async fn default_user_without_rights_takes_no_locks() {
+    let server = with_default_rights(&[]).await;
+    for upstream in [server.address(), format!("redis://app:own@{}/3", server.address())] {
+        for sharing in [false, true] {
+            let options = options().await.set("upstream", &upstream).set("upstream_sharing", sharing);
+            let (proxy, locks_only) = with_locks_only(options).await;
+            assert_refused(&ByteClient::connect(locks_only).await.call(&["RLOCKS"]).await, "DENIED");
+
+            // The server accepts any password for `default`.
+            for login in [&["PING"][..], &["AUTH", "default", "any"], &["AUTH", "app", "wrong"]] {
+                let mut client = ByteClient::connect(proxy.address()).await;
+                client.call(login).await;
+                for command in [&["RLOCK", "job", "1000"][..], &["RLOCKS"]] {
+                    let reply = client.call(command).await;
+                    assert!(reply.is_error_with("NOAUTH"), "{upstream}, {sharing}, {login:?}: {reply:?}");
+                }
+                assert_eq!(client.call(&["AUTH", "app", "own"]).await, Value::ok());
+                assert_locks(&mut client).await;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn default_user_that_only_lacks_echo_takes_locks() {
+    for rights in [&["+get", "+set"][..], &["+get", "+set", "resetkeys", "~shop:*"]] {
+        let server = with_default_rights(rights).await;
+        let (proxy, locks_only) = with_locks_only(options().await.set("upstream", server.address())).await;
+        for address in [proxy.address(), locks_only] {
+            assert_locks(&mut ByteClient::connect(address).await).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn locks_only_learns_that_the_password_is_gone_although_the_login_fails() {
+    let server = guarded().await;
+    let (_proxy, address) = with_locks_only(options().await.set("upstream", with_password(&server.address()))).await;
+    let list = async || ByteClient::connect(&address).await.call(&["RINSPECT", "job"]).await;
+    assert_refused(&list().await, "DENIED");
+
+    let mut operator = server.connect().await;
+    assert_eq!(operator.call(&["CONFIG", "SET", "requirepass", ""]).await, Value::ok());
+    support::servers::kill_other_clients(&mut operator).await;
+    eventually(async || !list().await.is_error(), "a health check").await;
 }
 
 #[tokio::test]
@@ -170,6 +240,10 @@ async fn a_reload_lends_the_password_only_to_its_new_clients() {
     for command in [&["GET", "k"][..], &["RLOCKS"]] {
         assert_refused(&stranger.call(command).await, "NOAUTH");
     }
+
+    reload("").await;
+    anonymous.expect_closed().await;
+    assert_eq!(first.call(&["GET", "k"]).await, Value::bulk("v"));
 }
 
 #[tokio::test]
@@ -193,7 +267,7 @@ async fn locks_only_is_closed_if_only_the_upstream_has_a_password() {
 async fn locks_only_takes_the_proxys_password_without_the_upstream() {
     let options = options().await.set("upstream", with_password("127.0.0.1:1"));
     let (_closed, address) = with_locks_only(options.clone()).await;
-    assert_refused(&ByteClient::connect(&address).await.call(&["RLOCK", "job", "1000"]).await, "DENIED");
+    assert_refused(&ByteClient::connect(&address).await.call(&["RLOCK", "job", "1000"]).await, "UPSTREAMDOWN");
 
     let (_proxy, address) = with_locks_only(options.password("own")).await;
     let mut client = ByteClient::connect(&address).await;
@@ -203,23 +277,22 @@ async fn locks_only_takes_the_proxys_password_without_the_upstream() {
 }
 
 #[tokio::test]
-async fn locks_only_only_locks_until_the_upstream_has_answered() {
+async fn locks_only_is_closed_until_the_upstream_has_answered() {
     let open = Server::start(Kind::any(), ServerOptions::default()).await;
     for (server, has_password) in [(open, false), (guarded().await, true)] {
         let relay = Relay::start(server.address());
         relay.refuse();
         let options = options().await.set("upstream", relay.address()).set("admin.listen", 0);
         let (proxy, address) = with_locks_only(options).await;
-        let mut client = ByteClient::connect(&address).await;
-        assert_locks(&mut client).await;
-        assert_eq!(get(&admin_address(&proxy).await, "/ready").await.status, 200);
-        for command in [&["RLOCKS"][..], &["RINSPECT", "job"], &["RPRIMARIES", "APPLY"]] {
-            assert_refused(&client.call(command).await, "UPSTREAMDOWN");
+        let call = async |command: &[&str]| ByteClient::connect(&address).await.call(command).await;
+        assert_eq!(get(&admin_address(&proxy).await, "/ready").await.status, 503);
+        for command in [&["RLOCK", "job", "1000", "OWNER", "host-1"][..], &["RLOCKS"], &["RPRIMARIES", "APPLY"]] {
+            assert_refused(&call(command).await, "UPSTREAMDOWN");
         }
 
         relay.accept();
         proxy.wait_for_log("the upstream is reachable").await;
-        let reply = client.call(&["RINSPECT", "job"]).await;
+        let reply = call(&["RINSPECT", "job"]).await;
         if has_password {
             assert_refused(&reply, "DENIED");
         } else {

@@ -10,7 +10,9 @@ use support::{
     free_port, run_program,
 };
 
-use super::anonymous::{SETTING, UPSTREAM_PASSWORD, assert_locks, assert_refused, guarded, options, with_password};
+use super::anonymous::{
+    SETTING, UPSTREAM_PASSWORD, assert_locks, assert_refused, guarded, options, with_default_rights, with_password,
+};
 use crate::common::{PROXY, get, granted, request, start};
 
 const REMOTE: &str = "192.0.2.1";
@@ -111,14 +113,62 @@ async fn other_machines_may_retry_until_the_upstream_has_answered() {
         return;
     }
     let upstream = guarded().await;
-    let relay = Relay::start(upstream.address());
-    relay.refuse();
-    let (proxy, address) = exposed(options().await.set("upstream", relay.address())).await;
-    let log_in = async || ByteClient::connect(&address).await.call(&["AUTH", UPSTREAM_PASSWORD]).await;
-    assert_refused(&log_in().await, "UPSTREAMDOWN");
-    relay.accept();
-    proxy.wait_for_log("the upstream is reachable").await;
-    assert_eq!(log_in().await, Value::ok());
+    for when_down in ["close", "error"] {
+        let relay = Relay::start(upstream.address());
+        relay.refuse();
+        let options = options().await.set("upstream", relay.address()).set("upstream_down", when_down);
+        let (proxy, address) = exposed(options).await;
+        let mut client = ByteClient::connect(&address).await;
+        client.send(&["AUTH", UPSTREAM_PASSWORD]).await;
+        if when_down == "error" {
+            assert_refused(&client.read_reply().await, "UPSTREAMDOWN");
+        }
+        assert_eq!(client.read_to_end().await, b"");
+        assert!(proxy.wait_for_log("a client is refused").await.contains(SETTING));
+
+        relay.accept();
+        proxy.wait_for_log("the upstream is reachable").await;
+        assert_eq!(ByteClient::connect(&address).await.call(&["AUTH", UPSTREAM_PASSWORD]).await, Value::ok());
+    }
+}
+
+#[tokio::test]
+async fn new_clients_meet_the_upstreams_current_password() {
+    if !is_isolated() {
+        return;
+    }
+    let upstream = guarded().await;
+    let mut operator = upstream.connect().await;
+    // The last address has a password that was rotated out.
+    let outdated = format!("redis://:previous@{}", upstream.address());
+    for configured in [upstream.address(), with_password(&upstream.address()), outdated] {
+        let (_proxy, address) = exposed(options().await.set("upstream", configured)).await;
+        let log_in = async || ByteClient::connect(&address).await.call(&["AUTH", UPSTREAM_PASSWORD]).await;
+        assert_eq!(log_in().await, Value::ok());
+
+        assert_eq!(operator.call(&["CONFIG", "SET", "requirepass", ""]).await, Value::ok());
+        assert_refused(&ByteClient::connect(&address).await.call(&["GET", "k"]).await, "DENIED");
+
+        assert_eq!(operator.call(&["CONFIG", "SET", "requirepass", UPSTREAM_PASSWORD]).await, Value::ok());
+        assert_eq!(log_in().await, Value::ok());
+    }
+}
+
+#[tokio::test]
+async fn only_a_default_user_without_rights_counts_as_a_password() {
+    if !is_isolated() {
+        return;
+    }
+    let closed = with_default_rights(&[]).await;
+    let (_proxy, address) = exposed(options().await.set("upstream", closed.address())).await;
+    let mut client = ByteClient::connect(address).await;
+    assert_refused(&client.call(&["RLOCKS"]).await, "NOAUTH");
+    assert_eq!(client.call(&["AUTH", "app", "own"]).await, Value::ok());
+    assert_locks(&mut client).await;
+
+    let open = with_default_rights(&["+get", "+set"]).await;
+    let (_proxy, address) = exposed(options().await.set("upstream", open.address())).await;
+    assert_refused(&ByteClient::connect(address).await.call(&["GET", "k"]).await, "DENIED");
 }
 
 #[tokio::test]
@@ -171,6 +221,9 @@ async fn subcommands_show_the_refusal_and_ping_passes() {
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(!output.status.success() && printed.contains(SETTING), "{words:?}: {printed}");
     }
+    // A retry would outlast the test.
+    let words = ["run", "--wait", "1h", "job", "--", "true"];
+    assert_eq!(run_program(PROXY, &words, &[("REDLOCK_PROXY_URL", &address)]).await.status.code(), Some(69));
 }
 
 /// Starts a proxy whose admin port is on all addresses, and takes two session locks. Returns the port.

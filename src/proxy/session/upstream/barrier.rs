@@ -34,6 +34,9 @@ use crate::session::client::ClientStream;
 use crate::session::mode::ConnectionState;
 use crate::{local, router};
 
+const LOCKED_OUT: &str = "NOAUTH the upstream's default user lacks the rights that locks require. Log in as another \
+    user, allow it ECHO, or set auth.allow_anonymous";
+
 /// Why the proxy decodes the next request instead of relaying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadFor {
@@ -244,7 +247,7 @@ impl UpstreamRelay {
     /// back until the upstream has confirmed both, and `None` is returned. If the upstream is slow or down, the command
     /// may be run or refused without that confirmation.
     pub(super) fn admit(&mut self, session: &SessionView<'_>, pending: Route) -> Option<RelayEvent> {
-        let knows = self.upstream_auth.state == AuthState::Confirmed
+        let knows = self.is_confirmed(session)
             || self.needs_no_confirmation(session.connection)
             || self.upstreams.accepts_unauthenticated();
         let is_merge = needs_merge(&pending);
@@ -258,6 +261,19 @@ impl UpstreamRelay {
         Some(RelayEvent::Routed(pending))
     }
 
+    /// Returns whether the upstream has shown that the client is authenticated.
+    fn is_confirmed(&self, session: &SessionView<'_>) -> bool {
+        self.upstream_auth.state == AuthState::Confirmed && !self.may_be_locked_out(session)
+    }
+
+    /// Returns whether the client may be a `default` user without rights. That user accepts any password, so neither a
+    /// successful `AUTH` nor a `NOPERM` shows that the client knows one.
+    fn may_be_locked_out(&self, session: &SessionView<'_>) -> bool {
+        matches!(self.upstreams.auth_requirement(), AuthRequirement::NamedUser | AuthRequirement::Unknown)
+            && !session.connection.is_trusted()
+            && !self.client_state.identity().credentials.has_named_user()
+    }
+
     /// Makes progress on a command, such as a lock command, that is held back until the upstream confirms that the
     /// client is authenticated: connects to the upstream, then sends the query. If the upstream is unreachable, runs or
     /// refuses the command without confirmation.
@@ -269,8 +285,7 @@ impl UpstreamRelay {
         let RequestGate::Holding(pending) = std::mem::replace(&mut self.gate, RequestGate::Open) else {
             return RelayStep::Continue;
         };
-        let is_known =
-            self.upstream_auth.state == AuthState::Confirmed && !self.mode.needs_barrier() && !needs_merge(&pending);
+        let is_known = self.is_confirmed(session) && !self.mode.needs_barrier() && !needs_merge(&pending);
         let event = match reached {
             Some(_) if is_known => Some(RelayEvent::Routed(pending)),
             Some(_) => {
@@ -344,6 +359,14 @@ impl UpstreamRelay {
         };
         self.deadline = None;
         match request {
+            InternalRequest::Barrier { pending, .. } if answer.starts_with(b"-NOPERM") => {
+                if self.may_be_locked_out(session) {
+                    session.service.counters.errors_auth.increment();
+                    return Some(RelayEvent::Reply(Reply::Error(LOCKED_OUT.into())));
+                }
+                self.upstream_auth.state = AuthState::Confirmed;
+                Some(RelayEvent::Routed(pending))
+            }
             // An error reply also arrives in order, so it serves as a barrier too.
             InternalRequest::Barrier { pending, .. }
                 if is_nonce_echoed || answer.strip_prefix(b"-").is_some_and(implies_authenticated) =>
@@ -526,7 +549,8 @@ impl UpstreamRelay {
             return RelayStep::Event(RelayEvent::Reply(refusal));
         }
         let is_rejected = self.down.as_ref().is_some_and(OpenError::is_rejection);
-        if !is_rejected && self.is_replayable_handshake(head) {
+        let is_quit = Relayed::of(head).effect == Effect::Quit;
+        if is_quit || (!is_rejected && self.is_replayable_handshake(head)) {
             self.gate = RequestGate::Reading(ReadFor::Handshake);
             return RelayStep::Continue;
         }
@@ -558,14 +582,22 @@ impl UpstreamRelay {
         RelayStep::Event(RelayEvent::Reply(self.unavailable_reply()))
     }
 
-    /// Returns the upstream's error, if no connection could be opened only because the client has sent no password, or
+    /// Returns the upstream's reply, if no connection could be opened only because the client has sent no password, or
     /// sends a wrong one with this request. The handshake needs the password if it selects the configured database.
     fn take_password_refusal(&mut self, session: &SessionView<'_>, head: &Head) -> Option<Reply> {
-        if !self.withholds_password(session.connection) {
+        let command = Relayed::of(head);
+        if !self.withholds_password(session.connection) || command.effect == Effect::Quit {
             return None;
         }
-        let offers_password = matches!(Relayed::of(head).topic, Topic::Auth | Topic::Hello);
-        let error = self.down.take_if(|it| it.requires_password() || (offers_password && it.refuses_password()))?;
+        let offers_password = matches!(command.topic, Topic::Auth | Topic::Hello);
+        let error = self.down.take_if(|error| {
+            error.requires_password() || error.needs_named_user() || (offers_password && error.refuses_password())
+        })?;
+
+        // `RESET` needs no password, and a client that has not logged in has no state to reset.
+        if command.effect == Effect::Reset && head.words == 1 {
+            return Some(Reply::Status("RESET".into()));
+        }
         Some(Reply::Error(error.rejection()?.to_owned().into()))
     }
 
@@ -596,6 +628,9 @@ impl UpstreamRelay {
         if self.withholds_password(session.connection) && self.down.as_ref().is_some_and(OpenError::requires_password) {
             return RelayEvent::refuse(CommandError::NoAuthentication);
         }
+        if self.may_be_locked_out(session) && self.down.as_ref().is_some_and(OpenError::needs_named_user) {
+            return RelayEvent::Reply(Reply::Error(LOCKED_OUT.into()));
+        }
         let is_known = self.needs_no_confirmation(session.connection);
         let auth = if is_known { AuthRequirement::NoPassword } else { self.upstreams.auth_requirement() };
         if needs_merge(&pending) && self.upstreams.when_down() == UpstreamDown::Close {
@@ -603,7 +638,7 @@ impl UpstreamRelay {
         }
         let may_run = match &pending {
             Route::Local(_) | Route::Lock(LockCommand::Rprimaries | LockCommand::CheckPrimaries) => {
-                auth != AuthRequirement::Password
+                !auth.needs_password()
             }
             Route::Lock(_) | Route::Refuse(_) | Route::Close => auth == AuthRequirement::NoPassword,
         };
@@ -752,9 +787,7 @@ impl UpstreamRelay {
     /// is needed if only clients have the upstream's password, because the proxy's health check then cannot find out.
     /// Returns whether `HELLO` was sent.
     pub(super) fn request_cluster_mode(&mut self) -> bool {
-        if self.has_requested_mode
-            || self.upstreams.auth_requirement() != AuthRequirement::Password
-            || !self.can_send_background()
+        if self.has_requested_mode || !self.upstreams.auth_requirement().needs_password() || !self.can_send_background()
         {
             return false;
         }

@@ -104,8 +104,8 @@ impl UpstreamRelay {
     }
 
     /// Reopens the upstream connection with the credentials in the client's next request (`AUTH` or `HELLO`), if the
-    /// last attempt failed with `NOAUTH`. This happens when the handshake selects a database, or the upstream has started
-    /// to require a password. Returns whether a new attempt was started.
+    /// last attempt failed with `NOAUTH` or `NOPERM`. This happens when the handshake selects a database, or the upstream
+    /// has started to require a password. Returns whether a new attempt was started.
     pub(super) fn open_with_password(
         &mut self,
         client: &ClientStream,
@@ -115,7 +115,10 @@ impl UpstreamRelay {
         if matches!(command.topic, Topic::Auth | Topic::Hello)
             && let Some(offered) =
                 credentials(session, command.topic, &client.input).filter(|words| !words.0.is_empty())
-            && self.down.take_if(|error| error.requires_password()).is_some()
+            && self
+                .down
+                .take_if(|error| error.requires_password() || (error.needs_named_user() && offered.has_named_user()))
+                .is_some()
         {
             self.choose_line(client, session, Some(command));
             self.open_as(session.connection, Probe::Skip, offered);

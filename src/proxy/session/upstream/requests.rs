@@ -129,22 +129,25 @@ impl UpstreamRelay {
     /// Returns `None` if the next request need not wait for that.
     #[cold]
     fn restore_database(&mut self, session: &SessionView<'_>) -> Option<RelayStep> {
-        let uses_configured = self.selected.is_none() && self.upstreams.default_database() != 0;
-        if !uses_configured || !self.withholds_password(session.connection) || !self.has_dedicated_line() {
+        let configured = self.upstreams.default_database();
+        if configured == 0 || !self.withholds_password(session.connection) || !self.has_dedicated_line() {
             self.upstream_auth.may_have_left_database = false;
             return None;
         }
-        // A request of the proxy's would be queued, refused or left unanswered.
-        if self.mode.state() != ConnectionState::Normal || !self.mode.is_synchronized() {
-            return None;
-        }
-        if !self.is_settled() {
+        // Only their replies show whether a pipelined `EXEC` has ended a transaction, or a `SELECT` has failed.
+        if !self.is_settled() && (self.mode.is_synchronized() || self.mode.state() == ConnectionState::Transaction) {
             self.arm_reply_deadline();
             return Some(RelayStep::Wait);
         }
+        // A request of the proxy's would be queued, refused or left unanswered.
+        if !self.mode.is_synchronized() {
+            return None;
+        }
 
         self.upstream_auth.may_have_left_database = false;
-        self.resend_credentials(session);
+        if self.database() == configured {
+            self.resend_credentials(session);
+        }
         Some(RelayStep::Continue)
     }
 
