@@ -146,10 +146,10 @@ async fn new_clients_meet_the_upstreams_current_password() {
         let log_in = async || ByteClient::connect(&address).await.call(&["AUTH", UPSTREAM_PASSWORD]).await;
         assert_eq!(log_in().await, Value::ok());
 
-        assert_eq!(operator.call(&["CONFIG", "SET", "requirepass", ""]).await, Value::ok());
+        assert_eq!(operator.call(&["ACL", "SETUSER", "default", "nopass"]).await, Value::ok());
         assert_refused(&ByteClient::connect(&address).await.call(&["GET", "k"]).await, "DENIED");
 
-        assert_eq!(operator.call(&["CONFIG", "SET", "requirepass", UPSTREAM_PASSWORD]).await, Value::ok());
+        assert_eq!(operator.call(&["ACL", "SETUSER", "default", "resetpass", ">secret"]).await, Value::ok());
         assert_eq!(log_in().await, Value::ok());
     }
 }
