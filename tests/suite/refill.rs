@@ -95,6 +95,8 @@ async fn copies_every_kind(kind: Kind) {
     for command in on_one {
         assert_eq!(fleet[2].command(command).await, Value::ok());
     }
+    // An adopted lock that one source lacks would get a blocker instead.
+    fleet[1].command(&["SET", "a*:adopted", &adopted, "PX", HOUR]).await;
     // The refill cannot finish while the sources disagree on this key.
     fleet[1].command(&["SET", "a*:library", "a rival", "PX", HOUR]).await;
     proxy.pause();

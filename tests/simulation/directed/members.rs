@@ -171,5 +171,5 @@ fn a_proxy_gives_up_a_set_that_no_member_claims() {
     ];
     let schedule = Schedule::new(58_000, events).with_proxies(3);
     let schedule = schedule.with(|it| (it.seed, it.max_ttl, it.round_trip) = (10_100_701, 3_000, (2, 60)));
-    expect(&schedule, |world| world.serving(0).all(|it| it.primaries().is_some_and(|it| it.voting() == 3)));
+    expect(&schedule, |world| world.serving(0).count() == 3);
 }
