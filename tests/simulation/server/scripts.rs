@@ -332,10 +332,18 @@ fn comparable(reply: &Answer, now_ms: i64) -> String {
     let steps = |millis: i64| format!("{} steps", (millis + STEP / 2).div_euclid(STEP));
     match reply {
         Answer::Integer(millis) if millis.abs() > STEP / 2 => steps(*millis),
-        Answer::Bulk(text) => match std::str::from_utf8(text).expect("ASCII").parse::<i64>() {
-            Ok(score) if (score - now_ms).abs() < 100 * STEP => steps(score - now_ms),
-            _ => format!("{text:?}"),
-        },
+        Answer::Bulk(text) => {
+            let text = std::str::from_utf8(text).expect("ASCII");
+            let (head, last_word) = text.rsplit_once(' ').unwrap_or(("", text));
+            match last_word.parse::<i64>() {
+                Ok(score) if head.is_empty() && (score - now_ms).abs() < 100 * STEP => steps(score - now_ms),
+                // A stray's guard ends with its record's time left.
+                Ok(left) if !head.is_empty() && (STEP / 2..100 * STEP).contains(&left) => {
+                    format!("{head} {}", steps(left))
+                }
+                _ => format!("{text:?}"),
+            }
+        }
         Answer::Error(text) if text.windows(9).any(|word| word == b"WRONGTYPE") => "WRONGTYPE".to_owned(),
         Answer::Error(_) => "error".to_owned(),
         Answer::Array(all) => {
