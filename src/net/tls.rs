@@ -21,7 +21,7 @@ use encoding_rs::UTF_8;
 use redlock_resp::ReplyError;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error, InvalidMessage, RootCertStore, ServerConfig};
@@ -289,9 +289,20 @@ fn certificates(field: &'static str, path: &Path) -> Result<Vec<CertificateDer<'
     let reason = match certificates {
         Ok(certificates) if !certificates.is_empty() => return Ok(certificates),
         Ok(_) => format!("holds no certificate; it must begin with `-----BEGIN CERTIFICATE-----`. {NOT_PEM}"),
-        Err(error) => format!("is not a PEM certificate file: {error}"),
+        Err(error) => malformed(&error).to_owned(),
     };
     Err(file_error(field, path, reason))
+}
+
+/// The parser's own message has the line as a list of bytes, and that line may be a whole key.
+fn malformed(error: &pem::Error) -> &'static str {
+    match error {
+        pem::Error::IllegalSectionStart { .. } => {
+            "has text after the dashes of a `-----BEGIN` line; remove tabs and special spaces, or restore the line breaks"
+        }
+        pem::Error::MissingSectionEnd { .. } => "has no `-----END` at the start of a line; it is indented or cut off",
+        _ => "has a damaged section; export or copy the file again",
+    }
 }
 
 /// Reads a PEM file. Malformed text is no error, since the comments around the sections may be in any encoding.
@@ -300,7 +311,10 @@ fn read(field: &'static str, path: &Path) -> Result<String, FileError> {
         std::fs::read(path).map_err(|error| file_error(field, path, format_args!("cannot be read: {error}")))?;
     let (text, ..) = UTF_8.decode(&bytes);
 
-    // The parser would silently skip such a section, and so drop a part of a chain or a bundle.
+    // The parser would silently skip such sections, and so drop a part of a chain or a bundle.
+    if text.contains('\0') {
+        return Err(file_error(field, path, format_args!("has NUL bytes, like a binary file or UTF-16. {NOT_PEM}")));
+    }
     let is_misplaced = |line: &str| line.find("-----BEGIN ").is_some_and(|at| at > 0) && !line.starts_with('#');
     if let Some(index) = text.lines().position(|line| line.split('\r').any(is_misplaced)) {
         let remedy = "remove the indentation or byte-order mark, or insert a line break";
@@ -342,8 +356,13 @@ fn identity(
     key: &Path,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), FileError> {
     let chain = certificates("cert_file", certificate)?;
-    let secret = PrivateKeyDer::from_pem_slice(read("key_file", key)?.as_bytes()).map_err(|_| {
-        let reason = format!("holds no private key; it must be a PEM file with an unencrypted key. {NOT_PEM}");
+    let secret = PrivateKeyDer::from_pem_slice(read("key_file", key)?.as_bytes()).map_err(|error| {
+        let reason = match error {
+            pem::Error::NoItemsFound => {
+                format!("holds no private key; it must be a PEM file with an unencrypted key. {NOT_PEM}")
+            }
+            error => malformed(&error).to_owned(),
+        };
         file_error("key_file", key, reason)
     })?;
     Ok((chain, secret))

@@ -134,7 +134,7 @@ async fn a_hidden_count_of_evictions_is_not_taken_for_unchanged() {
 
 #[tokio::test]
 async fn at_once_does_not_apply_to_a_set_that_has_evicted() {
-    // Older proxies delete the marker after an eviction, and some policies evict both keys.
+    // The marker may have been deleted after an eviction, and some policies evict both keys.
     for (policy, gone) in [("volatile-lru", &[][..]), ("volatile-lru", &[MARKER]), ("allkeys-lru", &[MARKER, MEMBERS])]
     {
         let mut fleet = caches().await;

@@ -98,7 +98,9 @@ fn a_pem_file_with_a_skipped_section_is_refused() {
         (format!("  {}", text.replace('\n', "\n  ")).into(), misplaced(1)),
         (format!("{}{text}", text.trim_end()).into(), misplaced(last)),
         (format!("\u{feff}{text}\u{feff}{text}").into(), misplaced(last + 1)),
-        (format!("{text}{}", &text[..100]).into(), "is not a PEM certificate file".to_owned()),
+        (format!("{text}{}", &text[..100]).into(), "indented or cut off".to_owned()),
+        (text.replace('\n', "\t\n").into(), "remove tabs".to_owned()),
+        (text.bytes().chain(text.encode_utf16().flat_map(u16::to_le_bytes)).collect(), "NUL bytes".to_owned()),
         (text.encode_utf16().flat_map(u16::to_le_bytes).collect(), "save text as UTF-8".to_owned()),
         (der, "Convert DER".to_owned()),
     ] {

@@ -80,9 +80,13 @@ impl Origin {
 
     fn verdict(self, upstreams: Option<&Upstreams>) -> Verdict {
         let auth = upstreams.map_or(AuthRequirement::NoPassword, Upstreams::auth_requirement);
-        if auth.needs_password() {
-            // The upstream checks the password of every client that can reach it.
-            return if self.is_locks_only { Verdict::Refuse(LOCKS_ONLY) } else { Verdict::Admit };
+        if self.is_locks_only && auth.needs_password() {
+            return Verdict::Refuse(LOCKS_ONLY);
+        }
+        // The upstream checks every client that reaches it. A restricted `default` user is no such check, since it may
+        // have rights that no probe tries.
+        if auth == AuthRequirement::Password {
+            return Verdict::Admit;
         }
 
         let is_unknown = auth == AuthRequirement::Unknown;

@@ -117,6 +117,19 @@ impl World {
         grant.keys.iter().fold(MASTERS, |all, key| all & members(key))
     }
 
+    /// Whether a member keeps the record of a held lock for over a second longer than a majority does.
+    pub(crate) fn has_outlasting_record(&self) -> bool {
+        let majority = self.truth.sets[0].majority();
+        let outlasts = |record: &Record, lock: &Lock| {
+            let is_copy = |it: &&Record| Token::grant_in(&it.value) == Token::grant_in(&record.value);
+            let copies = lock.records.iter().filter(|it| self.now < it.until && self.is_master(it.server));
+            let mut ends: Vec<Ms> = copies.filter(is_copy).map(|it| it.until).collect();
+            ends.sort_unstable();
+            ends.iter().nth_back(majority - 1).is_some_and(|lock_end| record.until.saturating_sub(*lock_end) > 1_000)
+        };
+        self.ledger.locks.values().any(|lock| lock.records.iter().any(|record| outlasts(record, lock)))
+    }
+
     pub(crate) fn restart_refused(&mut self, began: Ms, obstacles: &[Obstacle]) {
         let names_locks = obstacles.iter().all(|obstacle| obstacle.cause == Cause::Unrepaired);
         let has_orphan = self.ledger.locks.keys().any(|key| self.has_orphan(key.lock, began + DELAY));

@@ -66,6 +66,7 @@ async fn wait_for_primaries() {
     let began = now();
     let since = |at: Ms| Duration::from_millis(now() - at);
     let mut wait = RestartWait::default();
+    let mut deadline = began + LONGEST_WAIT;
 
     loop {
         let asked = now();
@@ -74,7 +75,11 @@ async fn wait_for_primaries() {
             note(None, || "* `primaries --wait` returns".to_owned());
             return with(|world| world.restart_allowed(began, asked));
         }
-        if now() > began + LONGEST_WAIT {
+        if with(|world| world.has_outlasting_record()) {
+            // The procedure states that wait.
+            deadline = now() + LONGEST_WAIT;
+        }
+        if now() > deadline {
             return with(|world| world.restart_refused(began, &obstacles.unwrap_or_default()));
         }
         sleep(millis(RestartWait::pause(since(asked)))).await;

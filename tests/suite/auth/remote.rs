@@ -155,20 +155,15 @@ async fn new_clients_meet_the_upstreams_current_password() {
 }
 
 #[tokio::test]
-async fn only_a_default_user_without_rights_counts_as_a_password() {
+async fn a_restricted_default_user_admits_no_other_machine() {
     if !is_isolated() {
         return;
     }
-    let closed = with_default_rights(&[]).await;
-    let (_proxy, address) = exposed(options().await.set("upstream", closed.address())).await;
-    let mut client = ByteClient::connect(address).await;
-    assert_refused(&client.call(&["RLOCKS"]).await, "NOAUTH");
-    assert_eq!(client.call(&["AUTH", "app", "own"]).await, Value::ok());
-    assert_locks(&mut client).await;
-
-    let open = with_default_rights(&["+get", "+set"]).await;
-    let (_proxy, address) = exposed(options().await.set("upstream", open.address())).await;
-    assert_refused(&ByteClient::connect(address).await.call(&["GET", "k"]).await, "DENIED");
+    for rights in [&[][..], &["+hget"], &["+get", "+set"]] {
+        let upstream = with_default_rights(rights).await;
+        let (_proxy, address) = exposed(options().await.set("upstream", upstream.address())).await;
+        assert_refused(&ByteClient::connect(address).await.call(&["HGET", "k", "field"]).await, "DENIED");
+    }
 }
 
 #[tokio::test]

@@ -24,8 +24,7 @@ const STEP: Duration = Duration::from_secs(10);
 const EVERY: Duration = Duration::from_millis(200);
 
 /// The value of the proxies' `members_memory_ms`: how long they trust the last confirmed list of member primaries. It
-/// is set only when the test first changes that list, because until then a proxy of an older release, which would
-/// reject the setting, may be running.
+/// is set only when the test first changes that list, so that the phases before it have the default.
 const MEMORY: Duration = Duration::from_secs(4);
 
 /// Replaces the last primary by the spare server, or the reverse: restarts all proxies but the last with the new list
