@@ -240,6 +240,23 @@ fn rmlocks_that_wait_for_a_taken_key_leave_their_free_key_to_others() {
     }
 }
 
+/// As the first waiters for the taken key time out, each successor is listed for the free key for a round trip. With
+/// arrivals every two round trips or so, many turns end meanwhile.
+#[test]
+fn a_turn_that_ends_among_timeouts_leaves_its_free_key_to_others() {
+    const LENGTH: Ms = 40_000;
+    let transfer = Client { more_locks: 1, owner: None, wait: 5_000, ..REQUEST };
+    let taken = Client { lock: 1, ttl: 30_000, hold: (LENGTH, LENGTH), ..HOLDER };
+
+    for (round_trip, interval) in [(60, 100), (60, 125), (60, 140), (20, 40), (20, 62)] {
+        for (wait, hold) in [(0, (10, 30)), (0, (1_300, 2_000)), (1_000, (10, 30))] {
+            let single = Client { seed: 10_000, proxy: 2, wait, hold, pause: (200, 200), ..POLLER };
+            let events = [(0, Run(taken)), stream(transfer, START..LENGTH, interval), (START, Run(single))];
+            assert_singles_are_served(&Schedule { length: LENGTH, ..sites(round_trip, events) });
+        }
+    }
+}
+
 /// Each is first for less time than a turn, or even an attempt, takes.
 #[track_caller]
 fn assert_leave_their_free_key(client: Client) {

@@ -185,6 +185,27 @@ fn one_turn_in_vain_clears_a_line_of_its_waiters_for_several_keys() {
 }
 
 #[test]
+fn a_turn_that_ends_during_an_earlier_waiters_trial_cools_its_free_key() {
+    let mut queues = queues(0);
+    let keys = [key(0), key(1)];
+    let [earlier, later] = [0, 1].map(|number| queues.join(&keys, Access::Exclusive, None, number).expect("room"));
+    assert_eq!(queues.poll_step(earlier, true), Step::Attempt(0));
+    assert_eq!(queues.poll_step(later, true), Step::Sleep);
+    queues.handle_findings(earlier, vec![Finding::Free, held()]);
+    assert_eq!(queues.poll_step(later, true), Step::Read);
+    queues.handle_findings(later, vec![Finding::Free, held()]);
+
+    queues.handle_release(&Access::Exclusive.name(&keys[1]));
+    assert_eq!(queues.poll_step(earlier, true), Step::Attempt(0));
+    queues.set_time(Moment::from_micros(250_000));
+    queues.handle_timeout(true);
+
+    let is_cooling = |key| queues.has_cooldown(&[Access::Exclusive.name(key)]);
+    assert_eq!(keys.each_ref().map(is_cooling), [true, false]);
+    assert!(!queues.waiters[&later].turns.reserved().contains(0));
+}
+
+#[test]
 fn release_notice_needs_a_quorum_of_primaries() {
     let mut standbys = Standbys::new(0);
     standbys.proxies[0] = Queues::new(0, 2, QueueLimits { waiters: 1, waiters_per_key: 1 });

@@ -38,8 +38,8 @@ enum Phase {
     Trial(Option<Keys>),
     /// It reserves these keys.
     Waiting(Keys),
-    /// It reserves all keys until then.
-    Turn(Moment),
+    /// It reserves all keys until then. Its last attempt or read has found no holder of the `free` ones.
+    Turn { until: Moment, free: Keys },
 }
 
 /// A set of indices into a waiter's keys, of which a command has at most 64.
@@ -77,12 +77,12 @@ impl Turns {
     pub(super) fn prospect(self, prospects: impl Iterator<Item = Prospect>) -> Option<Prospect> {
         match self.phase {
             Phase::Waiting(_) => prospects.min_by_key(|it| (matches!(it, Prospect::Held | Prospect::Behind), *it)),
-            Phase::Trial(_) | Phase::Turn(_) => prospects.max(),
+            Phase::Trial(_) | Phase::Turn { .. } => prospects.max(),
         }
     }
 
     pub(super) fn has_turn(self) -> bool {
-        matches!(self.phase, Phase::Turn(_))
+        matches!(self.phase, Phase::Turn { .. })
     }
 
     /// Returns whether it reserves more keys than before.
@@ -104,7 +104,16 @@ impl Turns {
             *self = Self::new(Duration::ZERO);
             return None;
         }
-        let (Phase::Waiting(keys) | Phase::Trial(Some(keys))) = self.phase else { return None };
+
+        let free = Keys::of(findings.iter().enumerate().filter(|(_, it)| !it.has_holder()).map(|(key, _)| key));
+        let keys = match self.phase {
+            Phase::Waiting(keys) | Phase::Trial(Some(keys)) => keys,
+            Phase::Trial(None) => return None,
+            Phase::Turn { until, .. } => {
+                self.phase = Phase::Turn { until, free };
+                return None;
+            }
+        };
         if keys.select(findings).all(|finding| matches!(finding, Finding::Held { .. })) {
             self.phase = Phase::Waiting(keys);
             return None;
@@ -115,7 +124,7 @@ impl Turns {
         }
 
         let until = context.now.after(self.take_length(context));
-        self.phase = Phase::Turn(until);
+        self.phase = Phase::Turn { until, free };
         Some(until)
     }
 
@@ -166,7 +175,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         let is_over = match waiter.turns.phase {
             Phase::Trial(_) => true,
             Phase::Waiting(_) => false,
-            Phase::Turn(until) => until <= self.context.now || self.has_cooldown(&waiter.names),
+            Phase::Turn { until, .. } => until <= self.context.now || self.has_cooldown(&waiter.names),
         };
         if waiter.names.len() == 1 || !is_over {
             return None;
@@ -179,7 +188,8 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         }
 
         let blocked = keys().filter(|(_, name)| self.is_blocked(name, waiter));
-        blocked.min_by_key(|(_, name)| self.is_cooling(name)).map(|(key, _)| Keys::of([key]))
+        let best = blocked.min_by_key(|&(key, name)| (self.is_cooling(name), self.keeps_free(waiter, key, name)));
+        best.map(|(key, _)| Keys::of([key]))
     }
 
     /// Returns the keys that a waiter's turn keeps free while another blocks it.
@@ -188,7 +198,22 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         if !is_in_vain {
             return Vec::new();
         }
-        waiter.names.iter().filter(|name| !self.is_blocked(name, waiter)).cloned().collect()
+        let unused = waiter.names.iter().enumerate().filter(|&(key, name)| self.keeps_free(waiter, key, name));
+        unused.map(|(_, name)| name.clone()).collect()
+    }
+
+    /// Whether a waiter has a turn, and knows of no holder of this key.
+    fn keeps_free(&self, waiter: &Waiter<W>, key: usize, name: &Name) -> bool {
+        let Phase::Turn { free, .. } = waiter.turns.phase else { return false };
+        match self.prospect(name, waiter.rank) {
+            Prospect::Free(_) | Prospect::Paused => true,
+            Prospect::Held | Prospect::Due(_) => false,
+            // An earlier waiter is no holder: it may be listed only for a trial.
+            Prospect::Behind => {
+                let is_taken = self.lines_of([name]).any(|line| line.vacancy.refuses(waiter.rank.listed.access, 0));
+                free.contains(key) && !is_taken
+            }
+        }
     }
 
     /// Whether a waiter must find its keys free before it reserves one that has a cooldown.
