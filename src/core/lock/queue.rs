@@ -40,7 +40,7 @@ use self::line::{Line, Place, Prospect};
 use self::notice::Departure;
 pub use self::notice::{Listed, OwnerHash, QueueNotice};
 use self::served::Served;
-use self::turns::Turns;
+use self::turns::{Keys, Turns};
 pub use self::vacancy::{Finding, HeldBy, SeenHolder};
 pub use self::view::Summary;
 use super::{Arrival, Moment, Resource};
@@ -317,6 +317,26 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         }
         self.step_back(id);
         self.sync_all(&names);
+    }
+
+    /// Takes a waiter whose attempts would fail out of its lines. It still counts as a waiter, but takes no step until it
+    /// is [resumed](Self::resume).
+    pub fn suspend(&mut self, id: WaiterId) {
+        let Some(waiter) = self.waiters.get_mut(&id) else { return };
+        waiter.state = State::Asleep;
+        self.wait_for(id, Keys::NONE);
+    }
+
+    /// Puts a suspended waiter at the back of its lines, so that its failures never delay a waiter twice.
+    pub fn resume(&mut self, id: WaiterId) {
+        let Some(waiter) = self.waiters.get_mut(&id) else { return };
+        let arrival = self.context.arrival();
+        waiter.arrival = arrival;
+        waiter.state = State::Awake;
+        waiter.turns = Turns::new(Duration::ZERO);
+
+        self.move_to(id, arrival);
+        self.avoid_cooldowns(id);
     }
 
     pub fn leave(&mut self, id: WaiterId, exit: &Exit) {

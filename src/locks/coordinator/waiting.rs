@@ -11,6 +11,7 @@ mod findings;
 mod newcomers;
 mod notices;
 pub(super) mod queues;
+mod suspension;
 mod waiter;
 pub(super) mod writer_sign;
 

@@ -2,10 +2,10 @@
 //! millisecond.
 
 use super::{HOLDER, ONCE, expect};
-use crate::clients::{Client, Ending, Kind};
+use crate::clients::{Arrivals, Client, Crowd, Ending, Kind};
 use crate::hosts::{ABC, P1, PROXIES};
 use crate::oracles::{Key, Reply, Request};
-use crate::schedule::Event::{self, Call, DenyNotices, Isolate, Run, Slow, Step};
+use crate::schedule::Event::{self, Call, DenyNotices, Isolate, Run, RunCrowd, Slow, Step};
 use crate::schedule::{EVER, Ms, Schedule};
 
 const WAITER: Client = Client { wait: 30_000, ..ONCE };
@@ -86,8 +86,8 @@ fn a_wait_ends_soon_behind_an_rmlock_that_is_taken_over() {
     }
 }
 
-fn has_failed(request: &Request) -> bool {
-    matches!(request.reply, Reply::Error(_))
+fn blames_ttl(request: &Request) -> bool {
+    matches!(&request.reply, Reply::Error(error) if error.contains("ask for a longer ttl"))
 }
 
 /// The `mistaken` waiter fails, and the `others`, which ask one at a time while it would still wait, are granted.
@@ -99,7 +99,7 @@ fn assert_fails_alone(mistaken: Client, round_trip: Ms, others: &[Client]) {
         schedule.events.push((10_000 + number * 2_000.max(6 * round_trip), Run(Client { kind, ..*other })));
     }
     expect(&schedule, |world| {
-        world.requests().all(|it| if it.client.ttl == mistaken.ttl { has_failed(it) } else { it.is_granted() })
+        world.requests().all(|it| if it.client.ttl == mistaken.ttl { blames_ttl(it) } else { it.is_granted() })
     });
 }
 
@@ -114,6 +114,35 @@ fn a_waiter_whose_ttl_is_below_the_round_trip_fails_alone() {
         assert_fails_alone(client, 20, &others);
     }
     assert_fails_alone(Client { ttl: 700, ..mistaken }, 1_000, &[WAITER]);
+}
+
+/// They mean seconds, and repeat their requests.
+#[test]
+fn a_crowd_whose_ttl_is_below_the_round_trip_delays_no_other_client() {
+    for wait in [12_000, 100] {
+        let client = Client { ttl: 60, wait, pause: (100, 100), repeats: 1_000, ..ONCE };
+        let crowd = Crowd { client, size: 25, arrivals: Arrivals::Every(0, 20) };
+        let others = (0..20).map(|it| (11_000 + 700 * it, Run(Client { wait: 1_000 * (it % 2), ..ONCE })));
+        let schedule = Schedule::new(26_000, [(0, Slow(PROXIES, ABC, 60, EVER)), (10_000, RunCrowd(crowd))]);
+
+        expect(&schedule.and(others), |world| {
+            world.requests().filter(|it| it.answered < world.healed_at).all(|it| {
+                let took = it.answered - it.asked;
+                if it.client.ttl == client.ttl { blames_ttl(it) && took < 200 } else { it.is_granted() && took < 200 }
+            })
+        });
+    }
+}
+
+/// The spell begins just before the request, or so early that some probes have measured it.
+#[test]
+fn a_waiter_with_a_short_ttl_outlasts_a_slow_spell() {
+    for (delay, ttl) in [(400, 250), (1_200, 250), (1_200, 1_000)] {
+        for from in [17_000, 19_990] {
+            let events = [(from, Slow(PROXIES, ABC, delay, 23_000 - from)), (20_000, Run(Client { ttl, ..WAITER }))];
+            expect(&Schedule::new(30_000, events), |world| world.granted_at(0).is_some_and(|at| at < 26_000));
+        }
+    }
 }
 
 #[test]
@@ -132,7 +161,7 @@ fn a_waiter_whose_ttl_is_below_the_delay_of_grants_fails_alone() {
             [(9_111, Step(ABC, 1_500)), (9_486, Run(Client { kind, ttl: 1_500, ..WAITER })), (9_500, Run(WAITER))];
         expect(&Schedule::new(15_000, events).with(|it| it.max_ttl = 3_000), |world| {
             let records = world.ledger.locks[&Key::of(0)].all_records().filter(|it| it.from < world.healed_at);
-            world.requests().next().is_some_and(has_failed)
+            world.requests().next().is_some_and(blames_ttl)
                 && world.granted_at(1).is_some_and(|at| at < 11_100)
                 && records.count() <= 3 * 3
         });

@@ -123,7 +123,7 @@ async fn a_waiter_whose_ttl_is_below_the_round_trip_fails_alone() {
     holder.release().await;
     assert!(next.is_granted().await);
     next.release().await;
-    assert!(mistaken.read_reply().await.is_error_with("NOQUORUM"));
+    assert!(mistaken.read_reply().await.is_error_with("NOQUORUM a ttl of 10 ms"));
     Contender::holder(&proxies[1], PLAIN, "job").await.release().await;
 }
 

@@ -206,6 +206,19 @@ fn a_turn_that_ends_during_an_earlier_waiters_trial_cools_its_free_key() {
 }
 
 #[test]
+fn a_suspended_waiter_reserves_nothing_and_resumes_at_the_back() {
+    let mut queues = queues(0);
+    let [first, next] = [0, 1].map(|number| queues.join(&[key(0)], Access::Exclusive, None, number).expect("room"));
+    assert_eq!(queues.poll_step(next, true), Step::Sleep);
+
+    queues.suspend(first);
+    assert_eq!((queues.take_woken(), queues.waiters()), (vec![1], 2));
+
+    queues.resume(first);
+    assert_eq!([first, next].map(|id| queues.poll_step(id, true)), [Step::Sleep, Step::Attempt(0)]);
+}
+
+#[test]
 fn release_notice_needs_a_quorum_of_primaries() {
     let mut standbys = Standbys::new(0);
     standbys.proxies[0] = Queues::new(0, 2, QueueLimits { waiters: 1, waiters_per_key: 1 });

@@ -48,6 +48,7 @@ pub(super) struct Keys(u64);
 
 impl Keys {
     const ALL: Self = Self(u64::MAX);
+    pub(super) const NONE: Self = Self(0);
 
     fn of(indices: impl IntoIterator<Item = usize>) -> Self {
         Self(indices.into_iter().fold(0, |bits, index| bits | 1 << (index % 64)))
@@ -274,7 +275,7 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         self.sync(&name);
     }
 
-    fn wait_for(&mut self, id: WaiterId, keys: Keys) {
+    pub(super) fn wait_for(&mut self, id: WaiterId, keys: Keys) {
         let Some(waiter) = self.waiters.get_mut(&id) else { return };
         waiter.turns.phase = Phase::Waiting(keys);
 

@@ -102,6 +102,12 @@ impl NoQuorum {
         Self { line, is_transient: false, is_busy: false, outlook: Outlook::Lasting }
     }
 
+    /// Returns the error for a waiter whose lock would have expired before its grant.
+    pub(crate) fn ttl_too_short(ttl: Ttl) -> Self {
+        let line = format!("NOQUORUM a ttl of {} ms ends before the grant; ask for a longer ttl", ttl.as_millis());
+        Self { line, is_transient: false, is_busy: false, outlook: Outlook::Lasting }
+    }
+
     /// Refines the failure by the reasons for the missing votes: it is transient if a membership change caused one of
     /// them, and the wait of a new set is reported as such, not as a fault of each primary.
     fn caused_by(self, no_votes: &NoVoteReasons, quorum: Quorum) -> Self {

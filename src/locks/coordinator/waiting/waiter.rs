@@ -15,9 +15,13 @@ use crate::coordinator::acquire::contest::{Contest, Rounds};
 use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
-use crate::limits::{QUEUE_RETRY_MAX, ROUND_MAX_DURATION};
+use crate::limits::{QUEUE_RETRY_FIRST, QUEUE_RETRY_MAX, ROUND_MAX_DURATION};
 use crate::lock::queue::{Exit, HeldBy, JoinError, Step};
 use crate::lock::{AcquireVerdict, Outlook};
+
+/// How often the pause of a suspended waiter doubles. Reads cannot foresee every failure, and the attempts of a crowd
+/// that keeps failing must leave the lock to others.
+const SUSPENSION_DOUBLINGS: u8 = 5;
 
 /// Its future is kept small, since thousands may be pending: every step but sleeping is boxed.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent facts about its rounds so far")]
@@ -34,17 +38,22 @@ pub(super) struct Waiter<'a> {
     has_met_holder: bool,
     /// Whether its last attempt has failed where another request might have succeeded.
     has_failed_alone: bool,
+    /// How often failed attempts have suspended it, up to [`SUSPENSION_DOUBLINGS`].
+    suspensions: u8,
     contest: Option<Box<Contest>>,
     backoff: Option<Box<MembershipBackoff>>,
 }
 
 /// Why an attempt has had no quorum.
+#[derive(Clone, Copy)]
 enum Cause {
     /// A change of the members, which takes a few round trips.
     Transient,
     /// Any request would fail. So the queue passes the error on to the others, and spares the primaries their attempts.
     Outage,
-    /// Its ttl, its fencing number, its take-over or one of its keys. Other requests may succeed.
+    /// Its ttl has ended before the grant. Other requests may succeed.
+    Ttl,
+    /// Likewise, for its fencing number, its take-over or one of its keys.
     Request,
 }
 
@@ -64,6 +73,7 @@ impl<'a> Waiter<'a> {
             may_hold: request.successor().is_some(),
             has_met_holder: false,
             has_failed_alone: false,
+            suspensions: 0,
             contest: None,
             backoff: None,
             request,
@@ -71,6 +81,12 @@ impl<'a> Waiter<'a> {
     }
 
     pub(super) async fn run(&mut self) -> Waited {
+        if self.coordinator.is_below_round_trip(self.request.ttl)
+            && let Break(waited) = Box::pin(self.check_ttl()).await
+        {
+            return waited;
+        }
+
         let mut was_admitted = false;
         loop {
             if !self.is_first && self.client.is_wait_cancelled() {
@@ -124,6 +140,59 @@ impl<'a> Waiter<'a> {
             () = self.client.wait_cancelled() => {}
             () = sleep_until(until) => {}
         }
+        Continue(())
+    }
+
+    /// Ends a wait that is hopeless at the usual round trip. The probes may be outdated, so one read decides.
+    async fn check_ttl(&mut self) -> ControlFlow<Waited> {
+        self.suspend(Duration::ZERO, Instant::now()).await
+    }
+
+    /// Handles a failure that other requests need not share.
+    async fn fail_alone(&mut self, cause: Cause, reason: NoQuorum, is_repeated: bool) -> ControlFlow<Waited> {
+        // Once may be a stall of this process.
+        if !is_repeated && self.suspensions == 0 {
+            self.has_failed_alone = true;
+            self.report(self.for_each_key(Finding::Free));
+            return Continue(());
+        }
+
+        match cause {
+            // No read foresees the end of the delay that follows a clock step.
+            Cause::Ttl if self.coordinator.set.grant_delay().is_some() => {
+                Break(self.fail(NoQuorum::ttl_too_short(self.request.ttl)))
+            }
+            Cause::Ttl => {
+                self.report(self.for_each_key(Finding::Free));
+                self.suspensions = (self.suspensions + 1).min(SUSPENSION_DOUBLINGS);
+                self.suspend(QUEUE_RETRY_FIRST * (1 << self.suspensions), self.deadline).await
+            }
+            _ => Break(self.fail(reason)),
+        }
+    }
+
+    /// Waits outside the queue for `pause`, and then until its ttl suffices. It fails if that takes until `deadline`.
+    async fn suspend(&mut self, pause: Duration, deadline: Instant) -> ControlFlow<Waited> {
+        let Self { coordinator, client, .. } = *self;
+        let id = self.position.id;
+        coordinator.queues.change(|queues| queues.suspend(id));
+
+        let is_closed = async {
+            while !coordinator.queues.is_closed() {
+                self.position.woken.notified().await;
+            }
+        };
+        let has_recovered = tokio::select! {
+            biased;
+            () = client.wait_cancelled() => return Break(Waited::Abandoned),
+            () = is_closed => return Break(Waited::Rejected(JoinError::Closed)),
+            has_recovered = coordinator.await_timely_read(self.request, client, pause, deadline) => has_recovered,
+        };
+        if !has_recovered {
+            return Break(self.fail(NoQuorum::ttl_too_short(self.request.ttl)));
+        }
+
+        coordinator.change_queues(|queues| queues.resume(id));
         Continue(())
     }
 
@@ -185,15 +254,7 @@ impl<'a> Waiter<'a> {
             Decided::Unsettled(verdict, reason) => match Box::pin(self.cause(verdict, &reason, &rounds)).await {
                 Cause::Transient => self.for_each_key(Finding::Free),
                 Cause::Outage => self.for_each_key(Finding::Failed(reason)),
-                Cause::Request if had_failed_alone => {
-                    self.position.leave(&Exit::Failed);
-                    return Break(Waited::Expired(Some(reason)));
-                }
-                // Once may be a stall of this process.
-                Cause::Request => {
-                    self.has_failed_alone = true;
-                    self.for_each_key(Finding::Free)
-                }
+                cause => return Box::pin(self.fail_alone(cause, reason, had_failed_alone)).await,
             },
             Decided::Split(_) if !rounds.iter().any(|round| round.is_held()) => Box::pin(self.settle(&rounds)).await,
             refused => {
@@ -253,12 +314,13 @@ impl<'a> Waiter<'a> {
             return Cause::Transient;
         }
 
-        let may_others_succeed = match (verdict, reason.outlook()) {
-            (AcquireVerdict::TooLate, _) => true,
-            (_, Outlook::Stall) => self.is_ttl_too_short().await,
-            (_, Outlook::Outage | Outlook::Lasting) => self.has_quorum_answered(rounds).await,
-        };
-        if may_others_succeed { Cause::Request } else { Cause::Outage }
+        match (verdict, reason.outlook()) {
+            (AcquireVerdict::TooLate, _) if self.request.ttl.as_duration() <= ROUND_MAX_DURATION => Cause::Ttl,
+            (AcquireVerdict::TooLate, _) => Cause::Request,
+            (_, Outlook::Stall) if self.is_ttl_too_short().await => Cause::Ttl,
+            (_, Outlook::Outage | Outlook::Lasting) if self.has_quorum_answered(rounds).await => Cause::Request,
+            _ => Cause::Outage,
+        }
     }
 
     /// Whether the votes have timed out only because an attempt awaits none beyond its ttl.
@@ -319,6 +381,11 @@ impl<'a> Waiter<'a> {
     fn expire(&mut self, failure: Option<NoQuorum>) -> Waited {
         self.position.leave(&Exit::TimedOut);
         Waited::Expired(failure)
+    }
+
+    fn fail(&mut self, reason: NoQuorum) -> Waited {
+        self.position.leave(&Exit::Failed);
+        Waited::Expired(Some(reason))
     }
 
     fn win(&mut self, attempt: Attempt) -> Waited {
