@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::limits::WAITERS_LISTED;
 use crate::lock::{NodeId, Permits};
 
 type Numbered = Queues<usize, ()>;
@@ -106,6 +107,17 @@ fn heartbeats_reveal_missed_notices() {
         assert_eq!(standbys.known(), [0, 1, 1]);
         assert_eq!(standbys.run(2_000), 6);
     }
+}
+
+#[test]
+fn a_writer_behind_more_readers_than_are_listed_holds_back_readers_elsewhere() {
+    let mut standbys = Standbys::new(0);
+    for (number, access) in [Access::Shared; WAITERS_LISTED].into_iter().chain([Access::Exclusive]).enumerate() {
+        standbys.waiters.push(standbys.proxies[0].join(&[key(0)], access, None, number).expect("room"));
+        standbys.refuse(number);
+    }
+    standbys.run(1_000);
+    assert_eq!(standbys.proxies[1].obstacle(&[key(0)], Rank::last(Access::Shared)), Obstacle::Unconfirmed(1));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::super::heartbeat::Heartbeat;
 use super::*;
-use crate::limits::{QUEUE_POSITION_TTL, WAITERS_LISTED};
+use crate::limits::QUEUE_POSITION_TTL;
 use crate::lock::ArrivalClock;
 
 /// A roll call's timeout, the interval of the next proxy's notices, their delay, another timeout, and rounding.
@@ -113,8 +113,6 @@ fn heartbeats_replace_notices_while_all_wait() {
 #[test]
 fn readers_go_together_but_not_past_a_writer() {
     assert_eq!(Proxies::new([reader(1), reader(2), writer(3), reader(4)].map(|it| vec![it])).ahead(), [0, 0, 2, 1]);
-    let unlisted = (1..).take(WAITERS_LISTED).map(reader).chain([writer(50)]).collect();
-    assert_eq!(Proxies::new([unlisted, vec![reader(60)]]).ahead(), [0, 1]);
 }
 
 #[test]
