@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::limits::WAITERS_LISTED;
 use crate::lock::{NodeId, Permits};
 
 type Numbered = Queues<usize, ()>;
@@ -109,6 +110,17 @@ fn heartbeats_reveal_missed_notices() {
 }
 
 #[test]
+fn a_writer_behind_more_readers_than_are_listed_holds_back_readers_elsewhere() {
+    let mut standbys = Standbys::new(0);
+    for (number, access) in [Access::Shared; WAITERS_LISTED].into_iter().chain([Access::Exclusive]).enumerate() {
+        standbys.waiters.push(standbys.proxies[0].join(&[key(0)], access, None, number).expect("room"));
+        standbys.refuse(number);
+    }
+    standbys.run(1_000);
+    assert_eq!(standbys.proxies[1].obstacle(&[key(0)], Rank::last(Access::Shared)), Obstacle::Unconfirmed(1));
+}
+
+#[test]
 fn sign_holds_back_only_later_readers() {
     let mut queues = queues(0);
     let earlier = queues.join(&[key(0)], Access::Shared, None, 0).expect("room");
@@ -182,6 +194,40 @@ fn one_turn_in_vain_clears_a_line_of_its_waiters_for_several_keys() {
         assert_eq!(queues.poll_step(id, true), Step::Sleep);
     }
     assert_eq!(queues.obstacle(&[key(0)], Rank::last(Access::Exclusive)), Obstacle::None);
+}
+
+#[test]
+fn a_turn_that_ends_during_an_earlier_waiters_trial_cools_its_free_key() {
+    let mut queues = queues(0);
+    let keys = [key(0), key(1)];
+    let [earlier, later] = [0, 1].map(|number| queues.join(&keys, Access::Exclusive, None, number).expect("room"));
+    assert_eq!(queues.poll_step(earlier, true), Step::Attempt(0));
+    assert_eq!(queues.poll_step(later, true), Step::Sleep);
+    queues.handle_findings(earlier, vec![Finding::Free, held()]);
+    assert_eq!(queues.poll_step(later, true), Step::Read);
+    queues.handle_findings(later, vec![Finding::Free, held()]);
+
+    queues.handle_release(&Access::Exclusive.name(&keys[1]));
+    assert_eq!(queues.poll_step(earlier, true), Step::Attempt(0));
+    queues.set_time(Moment::from_micros(250_000));
+    queues.handle_timeout(true);
+
+    let is_cooling = |key| queues.has_cooldown(&[Access::Exclusive.name(key)]);
+    assert_eq!(keys.each_ref().map(is_cooling), [true, false]);
+    assert!(!queues.waiters[&later].turns.reserved().contains(0));
+}
+
+#[test]
+fn a_suspended_waiter_reserves_nothing_and_resumes_at_the_back() {
+    let mut queues = queues(0);
+    let [first, next] = [0, 1].map(|number| queues.join(&[key(0)], Access::Exclusive, None, number).expect("room"));
+    assert_eq!(queues.poll_step(next, true), Step::Sleep);
+
+    queues.suspend(first);
+    assert_eq!((queues.take_woken(), queues.waiters()), (vec![1], 2));
+
+    queues.resume(first);
+    assert_eq!([first, next].map(|id| queues.poll_step(id, true)), [Step::Sleep, Step::Attempt(0)]);
 }
 
 #[test]
