@@ -5,8 +5,8 @@
 --
 -- KEYS    the record, the guard, the owner's guard, the marker. On a cluster of one shard they precede ARGV instead
 -- ARGV    the step (`claim`, `write`, `abandon`, `bar`, `revoke`, `condemn` or `delete`), the token, its kind, the
---         repair's id, and milliseconds: the guard's lifetime or, for `write`, the record's lifetime beyond the guard's.
---         The id of a rescue is negative
+--         repair's id, and milliseconds: the guard's lifetime or, for `write`, the record's lifetime beyond the
+--         guard's. The id of a rescue is negative
 -- Result  what repair_read.lua would have returned before the step, or RELATED if the step is refused
 
 local repair = require('lib.repair')
