@@ -219,7 +219,7 @@ impl FenceModel {
             round.asked = round.asked.union(nodes);
             return;
         }
-        let step = 1_000 << self.rounds.len();
+        let step = if self.rounds.is_empty() { 1 } else { 1_000 << self.rounds.len() };
         assert_eq!(
             number.value(),
             self.largest.value() + step,

@@ -208,11 +208,9 @@ impl Round {
         let those =
             |counts: fn(Seen) -> bool| (0..total).filter(|&i| counts(self.seen[i])).map(node).collect::<NodeSet>();
 
-        let withdrawn = if those(Seen::is_touched_by_a_take_over).is_empty() {
-            those(|seen| !seen.is_unsent())
-        } else {
-            NodeSet::EMPTY
-        };
+        let refused = those(|seen| seen == Seen::TakingOver(TakeOverVote::Changed));
+        let has_replaced_nothing = those(Seen::is_touched_by_a_take_over) == refused;
+        let withdrawn = if has_replaced_nothing { those(|seen| !seen.is_unsent()) } else { NodeSet::EMPTY };
         assert_eq!(self.machine.withdraw_from(), withdrawn, "{self:?}");
         assert_eq!(self.machine.took_over(), !those(Seen::is_touched_by_a_take_over).is_empty(), "{self:?}");
         assert_eq!(self.machine.answered(), those(Seen::is_usable), "{self:?}");
