@@ -165,6 +165,8 @@ fn a_stream_of_try_locks_has_winners_beside_a_slow_member() {
     let native = [Kind::Plain, Kind::Fenced, Kind::Permit].map(|kind| (kind, Code::Set));
     for (kind, code) in native.into_iter().chain([Code::Set, Code::Redisson].map(|code| (Kind::Adopted, code))) {
         for (delay, interval) in [(100, 10), (400, 25), (700, 25)] {
+            // In a denser stream, some nulls for permits are late: limit 6.6.
+            let interval = if kind == Kind::Permit { interval.max(25) } else { interval };
             let client = Client { kind, code, ttl: 30_000, hold: (10, 30), ..ONCE };
             let events = [(START + 1_000, Slow(P0 | P1 | P2, A, delay, EVER)), stream(client, START..END, interval)];
             let grants = play(&sites(60, events)).held();

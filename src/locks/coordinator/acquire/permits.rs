@@ -125,12 +125,10 @@ impl Coordinator {
             }
         }
 
-        // By bad luck, one rival can win the race for each of a few permits in turn. After slow races, a second
-        // pass would make the reply seconds late.
+        // By bad luck, one rival can win the race for each of a few permits in turn.
         let began = self.clock.now();
         let mut tried = self.try_permits(request, (permits, reserved), (began, is_first), client).await;
-        let has_time = self.clock.now().since(began) <= PERMIT_RETRY_TIME;
-        if matches!(tried, ControlFlow::Continue(Outlook::MostlyFree)) && has_time && !client.has_left() {
+        if matches!(tried, ControlFlow::Continue(Outlook::MostlyFree)) && !client.has_left() {
             tried = self.try_permits(request, (permits, reserved), (began, false), client).await;
         }
         tried.break_value().unwrap_or_else(|| {
