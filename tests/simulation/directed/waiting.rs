@@ -134,11 +134,11 @@ fn a_crowd_whose_ttl_is_below_the_round_trip_delays_no_other_client() {
     }
 }
 
-/// The spell begins just before the request, or so early that some probes have measured it.
+/// The spell begins just before the request, or so early that some or all of the latest probes have measured it.
 #[test]
 fn a_waiter_with_a_short_ttl_outlasts_a_slow_spell() {
     for (delay, ttl) in [(400, 250), (1_200, 250), (1_200, 1_000)] {
-        for from in [17_000, 19_990] {
+        for from in [3_000, 17_000, 19_990] {
             let events = [(from, Slow(PROXIES, ABC, delay, 23_000 - from)), (20_000, Run(Client { ttl, ..WAITER }))];
             expect(&Schedule::new(30_000, events), |world| world.granted_at(0).is_some_and(|at| at < 26_000));
         }

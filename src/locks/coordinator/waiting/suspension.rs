@@ -2,7 +2,7 @@
 //!
 //! An attempt that must fail still occupies the lock, and the front of its queue, for a round trip or two. So a waiter
 //! whose ttl is below the round trip is *suspended*: it reserves nothing, and only reads. It waits for the end of a slow
-//! spell, but not for a change of the usual round trip.
+//! spell, but not for primaries that have always been too far.
 
 use std::time::Duration;
 
@@ -15,19 +15,36 @@ use crate::limits::{QUEUE_RETRY_FIRST, QUEUE_RETRY_MAX, ROUND_MAX_DURATION};
 use crate::lock::{NodeSet, Resource, Ttl};
 use crate::primary::Voters;
 
+/// For how long the round trip has exceeded a ttl.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Slowness {
+    /// It was shorter once, and may be so again.
+    Spell,
+    /// Ever since this proxy started.
+    Lasting,
+}
+
 impl Coordinator {
-    /// Whether no quorum would vote within this ttl, by the usual and the last probe. Members that are down are no such evidence.
-    pub(super) fn is_below_round_trip(&self, ttl: Ttl) -> bool {
+    /// Returns `Some` if no quorum would vote within this ttl, by the usual and the last probe. Members that are down are no
+    /// such evidence.
+    pub(super) fn slowness(&self, ttl: Ttl) -> Option<Slowness> {
         if ttl.as_duration() > ROUND_MAX_DURATION {
-            return false;
+            return None;
         }
 
         let quorum = self.quorum();
         let limit = self.longest_attempt(ttl);
-        let too_far = self.nodes(quorum).filter(|(_, node)| {
-            node.last_round_trip() >= limit && node.round_trip().is_some_and(|usual| usual >= limit)
-        });
-        too_far.count() >= quorum.blocking()
+        let too_slow = || {
+            self.nodes(quorum).filter(|(_, node)| {
+                node.last_round_trip() >= limit && node.round_trip().is_some_and(|usual| usual >= limit)
+            })
+        };
+        if too_slow().count() < quorum.blocking() {
+            return None;
+        }
+
+        let too_far = too_slow().filter(|(_, node)| node.shortest_round_trip() >= limit);
+        Some(if too_far.count() >= quorum.blocking() { Slowness::Lasting } else { Slowness::Spell })
     }
 
     /// After `pause`, reads the request's keys with exponential backoff. Returns true once a quorum has answered for each

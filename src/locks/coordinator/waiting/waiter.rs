@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::Waited;
 use super::findings::{Finding, exit_with, refusals};
 use super::queues::Position;
+use super::suspension::Slowness;
 use crate::coordinator::acquire::contest::{Contest, Rounds};
 use crate::coordinator::acquire::{Attempt, AttemptOptions, Decided};
 use crate::coordinator::retry::MembershipBackoff;
@@ -81,8 +82,8 @@ impl<'a> Waiter<'a> {
     }
 
     pub(super) async fn run(&mut self) -> Waited {
-        if self.coordinator.is_below_round_trip(self.request.ttl)
-            && let Break(waited) = Box::pin(self.check_ttl()).await
+        if let Some(slowness) = self.coordinator.slowness(self.request.ttl)
+            && let Break(waited) = Box::pin(self.check_ttl(slowness)).await
         {
             return waited;
         }
@@ -143,9 +144,13 @@ impl<'a> Waiter<'a> {
         Continue(())
     }
 
-    /// Ends a wait that is hopeless at the usual round trip. The probes may be outdated, so one read decides.
-    async fn check_ttl(&mut self) -> ControlFlow<Waited> {
-        self.suspend(Duration::ZERO, Instant::now()).await
+    /// Waits out a slow spell, and ends a wait that is hopeless. The probes may be outdated, so one read decides.
+    async fn check_ttl(&mut self, slowness: Slowness) -> ControlFlow<Waited> {
+        let deadline = match slowness {
+            Slowness::Spell => self.deadline,
+            Slowness::Lasting => Instant::now(),
+        };
+        self.suspend(Duration::ZERO, deadline).await
     }
 
     /// Handles a failure that other requests need not share.
