@@ -1,7 +1,8 @@
-//! A lock script's writes to other keys, such as a list that wakes waiters.
+//! A lock script's writes to other keys, which may only wake waiters.
 //!
 //! Those keys are on the upstream, which cannot take part in the decision about the lock. The writes are therefore
-//! collected while the script is evaluated, and sent once the lock has changed. The script cannot have their replies.
+//! collected while the script is evaluated, and sent once the lock has changed. They may be late or lost, which costs
+//! a waiter only time. A script that saves data is refused.
 
 use bytes::Bytes;
 
@@ -12,8 +13,8 @@ use crate::one_key::deletes;
 /// server after the script's change to the lock has been applied.
 pub type DeferredWrite = Vec<Bytes>;
 
-/// The commands, besides `DEL` and `UNLINK`, with which a lock script may write keys other than its lock. Such writes
-/// are sent to the upstream after the script has run. Each has one key, its first argument, and never blocks.
+/// The commands, besides `DEL` and `UNLINK`, that are recognized as writes to other keys. Each has one key, its first
+/// argument.
 const DEFERRABLE: &str = "set setex psetex setnx incr incrby decr decrby expire pexpire expireat pexpireat persist \
                           lpush rpush lpushx rpushx lpop rpop ltrim lrem sadd srem zadd zincrby zrem zremrangebyscore \
                           hset hsetnx hmset hincrby hdel xadd xtrim";
@@ -51,36 +52,41 @@ impl CommandTarget {
     }
 }
 
-/// Returns whether `write` is a `PUBLISH`.
-pub fn is_publish(write: &[Bytes]) -> bool {
-    is_one_of(write, &["publish"])
-}
-
-/// Returns whether `writes` do nothing but wake waiters: they publish, or push one signal to a list, which they may also
-/// clear, trim or expire.
+/// Returns whether `writes` do nothing but wake waiters: they publish, or leave one signal in a list.
+///
+/// The script must also clear or trim that list. Otherwise it could be a queue, and the signal a job.
 pub(super) fn only_wake(writes: &[DeferredWrite], is_signal: impl Fn(&Bytes) -> bool) -> bool {
-    let pushes_signal = |write: &[Bytes]| {
-        is_one_of(write, &["lpush", "rpush", "lpushx", "rpushx"])
-            && matches!(write, [_, _, element] if is_signal(element))
+    let signalled = |write: &DeferredWrite| match &write[..] {
+        [_, list, element] if is_one_of(write, &["lpush", "rpush"]) && is_signal(element) => Some(list.clone()),
+        _ => None,
     };
-    let lists: Vec<&Bytes> =
-        writes.iter().filter(|write| pushes_signal(write)).filter_map(|write| write.get(1)).collect();
+    let is_cut = |list: &Bytes| writes.iter().any(|write| cuts(write, list));
+    let lists: Vec<Bytes> = writes.iter().filter_map(signalled).filter(is_cut).collect();
 
     writes.iter().all(|write| match &write[..] {
-        [name, keys @ ..] if deletes(name) => keys.iter().all(|key| lists.contains(&key)),
-        [_, key, ..] if is_one_of(write, &["ltrim", "expire", "pexpire", "expireat", "pexpireat"]) => {
-            lists.contains(&key)
+        [name, keys @ ..] if deletes(name) => keys.iter().all(|key| lists.contains(key)),
+        [_, key, ..] if lists.contains(key) && !is_one_of(write, &["publish"]) => {
+            let sets_expiry = is_one_of(write, &["expire", "pexpire", "expireat", "pexpireat"]);
+            sets_expiry || cuts(write, key) || signalled(write).is_some()
         }
-        _ => is_publish(write) || pushes_signal(write),
+        _ => is_one_of(write, &["publish"]),
     })
+}
+
+/// Whether `write` leaves at most one element in `list`.
+fn cuts(write: &[Bytes], list: &Bytes) -> bool {
+    match write {
+        [name, keys @ ..] if deletes(name) => keys.contains(list),
+        [_, key, first, last] => is_one_of(write, &["ltrim"]) && key == list && first == last,
+        _ => false,
+    }
 }
 
 fn is_one_of(write: &[Bytes], names: &[&str]) -> bool {
     write.first().is_some_and(|command| names.iter().any(|name| command.eq_ignore_ascii_case(name.as_bytes())))
 }
 
-/// Returns whether `name` is a single-key write that a lock script may apply to another key. Such a write is sent to
-/// the upstream after the script has run.
+/// Returns whether `name` is one of `DEFERRABLE`.
 pub(super) fn is_deferrable(name: &[u8]) -> bool {
     DEFERRABLE.split(' ').any(|deferrable| deferrable.as_bytes().eq_ignore_ascii_case(name))
 }

@@ -37,7 +37,7 @@ use bytes::Bytes;
 use redlock_core::lock::{FenceNumber, Moment, Resource};
 use redlock_resp::{CommandError, NextWord, Reply, Words, glob, parse_integer as integer, printable};
 
-pub use self::deferred::{DeferredWrite, is_publish};
+pub use self::deferred::DeferredWrite;
 pub use self::enclosed::{enclose, has_dragonfly_flags};
 pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
@@ -359,8 +359,11 @@ impl LockCode {
     pub fn evaluate(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<Evaluated, CommandError> {
         let mut key = OneKey::new(self.resource.as_bytes(), held, now_ms);
         let replies = self.run(&mut key)?;
-        let saves_data = !deferred::only_wake(&key.deferred, |element| self.is_signal(element, &key));
-        let mut evaluated = Evaluated { saves_data, ..key.finish(replies)? };
+        if !deferred::only_wake(&key.deferred, |element| !key.is_held() && self.is_constant(element)) {
+            return Err(CommandError::AdoptedData(shown(key.name())));
+        }
+
+        let mut evaluated = key.finish(replies)?;
         // A waiter sleeps for the ttl that it is told, unless a release is published. `RBREAK`, `RUNLOCK` and a release
         // with an unknown outcome publish nothing.
         if let ([Reply::Integer(left_ms)], Some(held)) = (&mut evaluated.replies[..], held)
@@ -384,17 +387,18 @@ impl LockCode {
         (acquires && on(hash_value::of_other_holder(&value))? == refusal).then_some(refusal)
     }
 
-    /// Whether an `element` that this code has pushed to a list carries no more than that the lock is free.
-    fn is_signal(&self, element: &Bytes, key: &OneKey<'_>) -> bool {
-        if key.is_held() {
-            return false;
-        }
+    /// Whether `word` is `1` or a string literal of a script, and so carries no data.
+    fn is_constant(&self, word: &Bytes) -> bool {
+        word == "1"
+            || self.instructions.iter().any(|instruction| match instruction {
+                Instruction::Script(lua, _) => lua.literals().any(|literal| literal == word),
+                Instruction::Command(_) | Instruction::UnknownScript => false,
+            })
+    }
 
-        let is_literal = self.instructions.iter().any(|instruction| match instruction {
-            Instruction::Script(lua, _) => lua.literals().any(|literal| literal == element),
-            Instruction::Command(_) | Instruction::UnknownScript => false,
-        });
-        is_literal || element.len() <= 1 || element == key.name() || key.was_held_by(element)
+    /// Whether the code would take the lock if it were free.
+    pub fn may_take(&self) -> bool {
+        self.evaluate(None, Some(0)).is_ok_and(|on_free| on_free.change != KeyChange::Nothing)
     }
 
     fn run(&self, key: &mut OneKey<'_>) -> Result<Vec<Reply>, CommandError> {

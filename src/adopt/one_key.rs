@@ -181,16 +181,7 @@ pub struct Evaluated {
     /// Writes to other keys, and `PUBLISH` commands, to send to the upstream once the change to the lock has been
     /// applied.
     pub deferred: Vec<DeferredWrite>,
-    /// Whether those writes do more than wake waiters, so that the reply must wait for them.
-    pub saves_data: bool,
     pub consulted: Consulted,
-}
-
-impl Evaluated {
-    /// Whether the lock is free before the data is saved, so that the next holder may read the previous data.
-    pub fn saves_after_release(&self) -> bool {
-        self.saves_data && matches!(self.change, KeyChange::Release | KeyChange::Touch)
-    }
 }
 
 /// An in-memory simulation of a Redis server with a single key, the lock. An application's lock commands and scripts
@@ -250,10 +241,6 @@ impl<'a> OneKey<'a> {
         self.held.as_ref().is_some_and(|held| held.by == HeldBy::NonString)
     }
 
-    pub(super) fn was_held_by(&self, value: &[u8]) -> bool {
-        self.before.is_some_and(|before| before.value == value)
-    }
-
     pub(super) fn is_held(&self) -> bool {
         self.held.is_some()
     }
@@ -292,7 +279,6 @@ impl<'a> OneKey<'a> {
             replaces_holder,
             count_change,
             deferred: self.deferred,
-            saves_data: false,
             consulted: self.consulted,
         })
     }

@@ -81,6 +81,7 @@ impl Refusals {
             // The limit may yet be raised, so the longest ttl decides.
             CommandError::AdoptedTtl { .. } => false,
             CommandError::AdoptedNoExpiry(_) => self.causes.insert(Cause::Expiry),
+            CommandError::AdoptedData(_) => self.causes.insert(Cause::Writes),
             CommandError::NoPermission { .. } => self.causes.insert(Cause::Rights),
             _ => self.causes.insert(Cause::Code),
         };
@@ -150,7 +151,6 @@ impl Refusals {
 pub struct DryRun {
     /// The ttl that it sets.
     pub ttl_ms: Option<u64>,
-    pub saves_after_release: bool,
     /// Whether it releases a lock that has never been given an expiry.
     pub lacked_expiry: bool,
     releases: bool,
@@ -179,7 +179,6 @@ impl LockCode {
             return Err(CommandError::AdoptedHolder(shown(self.resource.as_bytes())));
         }
 
-        let saves_after_release = evaluated.saves_after_release();
         let releases = evaluated.change == KeyChange::Release;
         let ttl_ms = match evaluated.change {
             KeyChange::Take(value, ttl_ms) | KeyChange::Overwrite(value, ttl_ms) => {
@@ -188,7 +187,7 @@ impl LockCode {
             KeyChange::Renew(ttl_ms) => Some(ttl_ms),
             KeyChange::Nothing | KeyChange::Release | KeyChange::Touch => None,
         };
-        Ok(DryRun { ttl_ms, saves_after_release, lacked_expiry: false, releases })
+        Ok(DryRun { ttl_ms, lacked_expiry: false, releases })
     }
 
     /// Returns the lock's key, and the keys of the scripts.

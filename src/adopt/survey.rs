@@ -386,11 +386,16 @@ fn judge_code(code: &LockCode) -> Result<Judged, CommandError> {
     }
 
     let change_of = |value: &[u8]| {
-        let on_held = code.evaluate(Some(&HeldKey::by_value(Bytes::copy_from_slice(value), 0)), Some(0));
-        on_held.map_or(KeyChange::Nothing, |evaluated| evaluated.change)
+        match code.evaluate(Some(&HeldKey::by_value(Bytes::copy_from_slice(value), 0)), Some(0)) {
+            Ok(evaluated) => Ok(evaluated.change),
+            Err(error @ CommandError::AdoptedData(_)) => Err(error),
+            // The lock may never have that holder.
+            Err(_) => Ok(KeyChange::Nothing),
+        }
     };
-    let spares_others = change_of(b"\0another holder") == KeyChange::Nothing;
-    for change in code.arguments().map(change_of) {
+    let spares_others = change_of(b"\0another holder")? == KeyChange::Nothing;
+    for value in code.arguments() {
+        let change = change_of(value)?;
         if let KeyChange::Renew(asked_ms) = change {
             judged.ttl_ms = judged.ttl_ms.max(Some(asked_ms));
         }

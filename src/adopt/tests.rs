@@ -480,20 +480,26 @@ proptest! {
 }
 
 #[test]
-fn writes_save_data_unless_they_only_wake_waiters() {
+fn a_script_may_wake_waiters_but_not_save_data() {
     for (writes, saves_data) in [
         ("W('publish', 'c', ARGV[1])", false),
         ("W('del', 'o') W('lpush', 'o', 1) W('pexpire', 'o', 1000) W('del', L)", false),
         ("W('lpush', 'o', 'released') W('ltrim', 'o', 0, 0) W('del', L)", false),
-        ("W('rpush', 'o', L) W('rpush', 'o', W('get', L)) W('del', L)", false),
-        ("W('rpush', 'o', 1)", true),
-        ("W('rpush', 'o', ARGV[1]) W('del', L)", true),
-        ("W('rpush', 'o', 1) W('del', L, 'o', 'cache')", true),
+        ("W('del', L, 'o') W('rpush', 'o', 1) W('publish', 'o', ARGV[1])", false),
+        // Each could be a job in a queue.
+        ("W('rpush', 'o', 1) W('del', L)", true),
+        ("W('rpush', 'o', 'rebuild') W('del', L)", true),
+        ("W('rpush', 'o', W('get', L)) W('del', L)", true),
+        ("W('lpush', 'o', 1) W('ltrim', 'o', 0, 99) W('del', L)", true),
+        ("W('del', 'o') W('rpush', 'o', 1)", true),
+        ("W('del', 'o') W('rpush', 'o', ARGV[1]) W('del', L)", true),
+        ("W('del', 'o') W('rpush', 'o', 1) W('rpush', 'o', ARGV[1]) W('del', L)", true),
+        ("W('del', L, 'o', 'cache') W('rpush', 'o', 1)", true),
         ("W('set', 'o', 1) W('publish', 'c', 1)", true),
     ] {
         let text = format!("local W, L = redis.call, KEYS[1] {writes}");
-        let evaluated = run_words(&["EVAL", &text, "1", "lock:a", "result"], Some("me")).expect("lock code");
-        assert_eq!(evaluated.saves_data, saves_data, "{writes}");
+        let refusal = run_words(&["EVAL", &text, "1", "lock:a", "result"], Some("me")).err();
+        assert_eq!(refusal, saves_data.then(|| CommandError::AdoptedData("lock:a".into())), "{writes}");
     }
 }
 

@@ -180,7 +180,7 @@ impl Session {
         loop {
             // Collect all completed commands first, so that their replies share one write.
             while let Some(completed) = commands.ended() {
-                self.finish(completed, &mut commands);
+                self.finish(completed);
             }
             self.read();
             self.presence.check(|| self.client.socket.has_peer_closed());
@@ -226,7 +226,7 @@ impl Session {
             let interest = self.interest();
             tokio::select! {
                 biased;
-                completed = commands.next() => self.finish(completed, &mut commands),
+                completed = commands.next() => self.finish(completed),
                 () = check_wanted(&self.presence) => {}
                 () = ready(&self.client.socket, interest) => self.check_for_loss(interest),
                 () = self.locks.lock_lost() => {}
@@ -547,19 +547,11 @@ impl Session {
         None
     }
 
-    fn finish(
-        &mut self,
-        mut completed: CompletedCommand,
-        commands: &mut InFlight<impl Future<Output = CompletedCommand>>,
-    ) {
+    fn finish(&mut self, mut completed: CompletedCommand) {
         if let Some(reply) = completed.adopted()
             && let Some(relay) = &mut self.relay
         {
             relay.defer(reply.take_deferred(), &self.service, &self.connection);
-            // The command keeps its keys, so that a pipelined release waits too.
-            if reply.is_saving() {
-                return commands.push_saving(completed, Arc::clone(&self.service));
-            }
         }
 
         self.in_flight -= 1;

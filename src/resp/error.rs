@@ -148,6 +148,11 @@ pub enum CommandError {
         "ERR '{0}' is held by another value, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedHolder(String),
+    /// A script on this adopted key writes data to other keys.
+    #[error(
+        "ERR the script is not run on '{0}', which the proxy's setting `adopt` makes a lock over its primaries: its writes to other keys would not be atomic; save data with a separate command"
+    )]
+    AdoptedData(String),
     /// Lock code would break a rule of hash locks. Contains the key and the rule.
     #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries, which can be a hash only if {1}")]
     AdoptedHash(String, &'static str),
@@ -327,6 +332,7 @@ impl CommandError {
             Self::AdoptedScript { .. } => {
                 "declare in `adopt_scripts` what the script does, or leave the key out of `adopt`"
             }
+            Self::AdoptedData(_) => "save data with a separate command, or leave the key out of `adopt`",
             Self::AdoptedHash(..) => HASH_REMEDY,
             Self::AdoptedMark(_) => "begin the value with other bytes, or leave the key out of `adopt`",
             Self::AdoptedType { remedy, .. } => remedy,

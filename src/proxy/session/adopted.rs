@@ -15,11 +15,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 pub(super) use self::names::NameChecks;
 pub(super) use self::peers::Peers;
@@ -29,11 +27,8 @@ pub(super) use self::switches::Switches;
 use super::Service;
 use super::lock_commands::LockReply;
 use super::reply_queue::{ReplyId, Settled, Turn};
-use crate::command::adopt::{
-    Adopted, CountChange, DeferredWrite, ExecElement, KeyChange, LockCode, UpstreamReply, is_publish,
-};
+use crate::command::adopt::{Adopted, CountChange, DeferredWrite, ExecElement, KeyChange, LockCode, UpstreamReply};
 use crate::coordinator::{AdoptedLock, ClientPresence, Grant, NoQuorum, Served, Unserved};
-use crate::limits::UPSTREAM_HANG_TIME;
 use crate::lock::Moment;
 use crate::protocol::Reply;
 
@@ -63,24 +58,12 @@ struct KeyOutcome {
     is_repeatable: bool,
     lock: Option<AdoptedLock>,
     deferred: Vec<DeferredWrite>,
-    /// Whether the reply waits for the deferred writes.
-    saves_data: bool,
-    /// The upstream's replies to them, once they are queued.
-    saves: Vec<UpstreamReply>,
 }
 
 impl KeyOutcome {
     /// The outcome of code that has not changed the lock on the primaries.
     fn unchanged(replies: Result<Vec<Reply>, Reply>) -> Self {
-        Self {
-            replies,
-            change: KeyChange::Nothing,
-            is_repeatable: true,
-            lock: None,
-            deferred: Vec::new(),
-            saves_data: false,
-            saves: Vec::new(),
-        }
+        Self { replies, change: KeyChange::Nothing, is_repeatable: true, lock: None, deferred: Vec::new() }
     }
 
     /// Keeps the whole ttl of a lock that was taken or renewed, until its reply can be written.
@@ -91,32 +74,6 @@ impl KeyOutcome {
             Err(reason) => self.replies = Err(failure(reason, self.is_repeatable)),
         }
     }
-
-    /// Waits until the code's data is saved. The first failure replaces its replies.
-    async fn await_saves(&mut self, service: &Service) {
-        let failure = first_failure(std::mem::take(&mut self.saves)).shared();
-        self.keep_until(failure.clone(), service).await;
-        let Some(error) = failure.await else { return };
-
-        self.replies = Err(error);
-        // A client does not release a lock whose acquisition has failed.
-        if matches!(self.change, KeyChange::Take(..)) {
-            self.lock = None;
-        }
-    }
-}
-
-async fn first_failure(saves: Vec<UpstreamReply>) -> Option<Reply> {
-    const UNCONFIRMED: &str =
-        "UPSTREAMDOWN the script has run, but its writes to other keys are unconfirmed and may still run";
-
-    let Ok(replies) = timeout(UPSTREAM_HANG_TIME, join_all(saves.into_iter().map(UpstreamReply::get))).await else {
-        return Some(Reply::Error(UNCONFIRMED.into()));
-    };
-    replies.into_iter().find_map(|reply| match reply {
-        Some(reply) => reply.starts_with(b"-").then_some(Reply::Relayed(reply)),
-        None => Some(Reply::Error(UNCONFIRMED.into())),
-    })
 }
 
 impl AdoptedReply {
@@ -175,25 +132,8 @@ impl AdoptedReply {
         self.outcomes.iter().map(|outcome| (&outcome.change, outcome.lock.as_ref().map(AdoptedLock::asked)))
     }
 
-    /// Takes the deferred writes, each with the sender for the upstream's reply if this reply waits for it.
-    pub(super) fn take_deferred(&mut self) -> Vec<(DeferredWrite, Option<oneshot::Sender<Bytes>>)> {
-        let mut writes = Vec::new();
-        for outcome in &mut self.outcomes {
-            for write in outcome.deferred.drain(..) {
-                let mut reply = (outcome.saves_data && !is_publish(&write)).then(UpstreamReply::default);
-                writes.push((write, reply.as_mut().map(UpstreamReply::expect)));
-                outcome.saves.extend(reply);
-            }
-        }
-        writes
-    }
-
-    pub(super) fn is_saving(&self) -> bool {
-        self.outcomes.iter().any(|outcome| !outcome.saves.is_empty())
-    }
-
-    pub(super) async fn await_saves(&mut self, service: &Service) {
-        join_all(self.outcomes.iter_mut().map(|outcome| outcome.await_saves(service))).await;
+    pub(super) fn take_deferred(&mut self) -> Vec<DeferredWrite> {
+        self.outcomes.iter_mut().flat_map(|outcome| outcome.deferred.drain(..)).collect()
     }
 
     pub(super) fn into_grants(self) -> Vec<Grant> {
@@ -313,9 +253,6 @@ async fn serve(
             if evaluated.replaces_holder {
                 service.report_overwrite(code.resource.as_bytes());
             }
-            if evaluated.saves_after_release() {
-                service.report_save_after_release(code.resource.as_bytes());
-            }
             let lifetime = lock.as_ref().map(AdoptedLock::asked).unwrap_or_default();
             service.setnx_locks.note(&code.resource, &evaluated.change, started, lifetime, max_ttl);
             return KeyOutcome {
@@ -324,8 +261,6 @@ async fn serve(
                 is_repeatable: evaluated.count_change != Some(CountChange::Unlatched),
                 lock,
                 deferred: evaluated.deferred,
-                saves_data: evaluated.saves_data,
-                saves: Vec::new(),
             };
         }
         Err(Unserved::Aborted) => {

@@ -489,13 +489,11 @@ pub(super) struct InFlight<F> {
     /// The futures of the other lock commands in flight, if the client pipelines several.
     more: Option<FuturesUnordered<F>>,
     waiting: Option<WaitingCommand>,
-    /// The scripts that have run, and wait for the upstream to save their data.
-    saving: Option<FuturesUnordered<BoxFuture<'static, CompletedCommand>>>,
 }
 
 impl<F: Future<Output = CompletedCommand>> InFlight<F> {
     pub(super) fn new() -> Self {
-        Self { first: None, more: None, waiting: None, saving: None }
+        Self { first: None, more: None, waiting: None }
     }
 
     /// Adds the future of a lock command without `WAIT`. Commands get their first poll in FIFO order.
@@ -514,16 +512,6 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
         self.waiting = Some(waiting);
     }
 
-    /// Adds a command that completes again once its data is saved.
-    pub(super) fn push_saving(&mut self, mut command: CompletedCommand, service: Arc<Service>) {
-        self.saving.get_or_insert_default().push(Box::pin(async move {
-            if let Some(reply) = command.adopted() {
-                reply.await_saves(&service).await;
-            }
-            command
-        }));
-    }
-
     /// Returns the result of a lock command that has completed, or `None` if none has. Does not block.
     pub(super) fn ended(&mut self) -> Option<CompletedCommand> {
         if self.is_empty() { None } else { self.next().now_or_never() }
@@ -533,7 +521,6 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
         self.first.as_ref().is_none_or(|first| first.is_none())
             && self.more.as_ref().is_none_or(FuturesUnordered::is_empty)
             && self.waiting.is_none()
-            && self.saving.as_ref().is_none_or(FuturesUnordered::is_empty)
     }
 
     /// Waits for the next command to complete, or forever if none is in flight. Cancel safe.
@@ -551,11 +538,6 @@ impl<F: Future<Output = CompletedCommand>> InFlight<F> {
         }
         if let Some(more) = &mut self.more
             && let Poll::Ready(Some(completed)) = more.poll_next_unpin(context)
-        {
-            return Poll::Ready(completed);
-        }
-        if let Some(saving) = &mut self.saving
-            && let Poll::Ready(Some(completed)) = saving.poll_next_unpin(context)
         {
             return Poll::Ready(completed);
         }

@@ -283,7 +283,6 @@ pub(super) struct LogOnce {
     unsent_write: AtomicBool,
     refused_write: AtomicBool,
     overwrite: AtomicBool,
-    save_after_release: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
     /// When a client was last logged as rejected at the connection limit.
@@ -400,18 +399,6 @@ impl Service {
                 key = shown(key),
                 "a held lock was overwritten with a different value, and may have two holders: renew with a script or \
                  SET IFEQ, or set `adopt_overwrite: false`; this is logged once"
-            );
-        }
-    }
-
-    /// Logs a script that saves data and releases the lock `key`, and notes it as a cause against a switch.
-    pub(super) fn report_save_after_release(&self, key: &[u8]) {
-        self.switches.note(key, |refusals| refusals.note(Cause::Writes));
-        if !self.log_once.save_after_release.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                key = shown(key),
-                "a script saves data and releases its lock, so the next holder of an adopted lock may read the previous \
-                 data: release with a separate command; this is logged once"
             );
         }
     }

@@ -17,7 +17,6 @@ async fn locks_survive_a_failover_of_each_shard() {
     let nodes: Vec<String> = (0..6).map(|node| cluster.address(node)).collect();
     let options = options(cluster.seeds()).set("upstream", nodes.join(",")).set("upstream_down", "ping");
     let proxy = start(options.set("adopt", "lock:*")).await;
-    only_one_shard_takes_writes(&proxy).await;
 
     // The application's data must not prevent a refill.
     for slot in SLOTS {
@@ -46,16 +45,6 @@ async fn locks_survive_a_failover_of_each_shard() {
     }
     assert_eq!(release(&proxy, "lock:string", "me").await, Value::Integer(1));
     assert_eq!(proxy.command(&["HGET", "lock:hash", "me"]).await, Value::bulk("1"));
-}
-
-async fn only_one_shard_takes_writes(proxy: &Proxy) {
-    const SAVE: &str = "redis.call('set', KEYS[2], 'new') return redis.call('exists', KEYS[1])";
-    let mut moved = 0;
-    for slot in SLOTS {
-        let reply = proxy.command(&["EVAL", SAVE, "2", "lock:saving", &tag_for("data", slot)]).await;
-        moved += usize::from(reply.is_error_with("MOVED"));
-    }
-    assert_eq!(moved, 2);
 }
 
 async fn wakes_a_waiter(proxy: &Proxy) {

@@ -46,7 +46,9 @@ pub(super) fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Op
         _ if accepted.iter().any(|it| it == cause) => return None,
         "ttl" => "has seen a ttl above `max_ttl_ms`: raise that on all proxies",
         "expiry" => "has seen a lock without an expiry, which its log names: give it one and restart that proxy",
-        "writes" => "has seen a script that both saves data and releases: split it and restart that proxy",
+        "writes" => {
+            "has seen a script that also saves data, which its log names: save with a separate command and restart that proxy"
+        }
         "databases" => "has seen a name that is locked in two databases: rename one lock and restart the proxies",
         "scripts" => {
             "has relayed a script whose text it has not seen: repeat this command once the script has been called again. If its \

@@ -68,14 +68,8 @@ pub(in crate::session) fn read(code: &LockCode, reply: Bytes, service: &Service)
 /// Reports what the switch would change about `code`, which has run in this `state`.
 pub(in crate::session) fn judge(code: &LockCode, state: &[u8], service: &Service) {
     match service.switches.dry_run(code, state, &service.scripts) {
-        Ok(found) => {
-            if found.saves_after_release {
-                service.report_save_after_release(code.resource.as_bytes());
-            }
-            if found.lacked_expiry {
-                service.switches.note_missing_expiry(code.resource.as_bytes());
-            }
-        }
+        Ok(found) if found.lacked_expiry => service.switches.note_missing_expiry(code.resource.as_bytes()),
+        Ok(_) => {}
         Err(error) => service.report_future_refusal(&code.keys().collect::<Vec<_>>(), code.name, &error),
     }
 }

@@ -325,15 +325,9 @@ impl Switches {
     pub(in crate::session) fn foresee(&self, code: &LockCode) -> Result<(), CommandError> {
         for held in code.trial_states() {
             match code.dry_run_on(held.as_ref(), self.coordinator.wall_clock_ms()) {
-                Ok(found) => self.note(code.resource.as_bytes(), |refusals| {
-                    refusals.note_ttl(found.ttl_ms.unwrap_or(0));
-                    if found.saves_after_release {
-                        refusals.note(Cause::Writes);
-                    }
-                }),
-                Err(error) if held.is_none() || matches!(error, CommandError::AdoptedScript { .. }) => {
-                    return Err(error);
-                }
+                Ok(found) => self.note(code.resource.as_bytes(), |it| it.note_ttl(found.ttl_ms.unwrap_or(0))),
+                Err(error) if held.is_none() => return Err(error),
+                Err(error @ (CommandError::AdoptedScript { .. } | CommandError::AdoptedData(_))) => return Err(error),
                 // The lock may never have that holder.
                 Err(_) => {}
             }

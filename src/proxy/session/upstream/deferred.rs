@@ -1,10 +1,9 @@
-//! Sends the writes that lock code has deferred until its lock has changed: `PUBLISH`, and a script's writes to other
-//! keys.
+//! Sends the writes that lock code has deferred until its lock has changed: `PUBLISH`, and a script's signal to
+//! waiters.
 //!
 //! They go over the client's own line, so they have its user and database, and run before its later commands. The
-//! lock's reply waits for those that save data. It does not wait for those that only wake waiters, because locks must
-//! not depend on the upstream. A write that cannot be sent, or that the upstream refuses, is counted and logged, and is
-//! not retried.
+//! lock's reply does not wait for them, because locks must not depend on the upstream. A write that cannot be sent, or that
+//! the upstream refuses, is counted and logged, and is not retried.
 //!
 //! Renewals of Redisson's locks on the upstream go the same way, but their reply is awaited for a limited time. So does
 //! the code of pending locks, whose reply the client waits for.
@@ -79,19 +78,16 @@ impl UpstreamRelay {
     /// would exceed the limit on unanswered writes, drops all of them and reports them as failed.
     pub(in crate::session) fn defer(
         &mut self,
-        writes: Vec<(DeferredWrite, Option<oneshot::Sender<Bytes>>)>,
+        writes: Vec<DeferredWrite>,
         service: &Arc<Service>,
         connection: &Connection,
     ) {
         if writes.is_empty() {
             return;
         }
-        if writes.iter().any(|(_, reply)| reply.is_some()) {
-            self.clear_fail_fast_error();
-        }
 
-        let pending = |(words, reply)| {
-            let mut write = PendingWrite::new(words, reply, service);
+        let pending = |words| {
+            let mut write = PendingWrite::new(words, None, service);
             write.is_reported = true;
             write
         };
@@ -191,12 +187,10 @@ impl UpstreamRelay {
     }
 
     fn queue_deferred(&mut self, writes: Vec<PendingWrite>, connection: &Connection) {
-        // The code of pending locks has a limit of its own, which a pipeline of scripts that save data needs too.
-        let saves_data = writes.iter().any(|write| write.is_reported && write.reply.is_some());
+        // The code of pending locks has a limit of its own.
         let has_pending =
             |write: &PendingWrite| write.service.adopt.as_ref().is_some_and(|it| !it.pending_patterns().is_empty());
-        let limit =
-            DEFERRED_WRITES + if saves_data || writes.first().is_some_and(has_pending) { PENDING_REQUESTS } else { 0 };
+        let limit = DEFERRED_WRITES + if writes.first().is_some_and(has_pending) { PENDING_REQUESTS } else { 0 };
         if self.background_requests.len() + self.deferred.len() + writes.len() <= limit {
             self.deferred.extend(writes);
             self.connect_and_send_deferred(connection);

@@ -36,7 +36,7 @@ async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is
     let (first, second) = (start(options.clone()).await, start(options).await);
     run(&first, "SET g:1 me NX PX 1").await;
     join_all(CASES.map(|(.., commands)| run(&second, commands))).await;
-    assert_eq!(second.counter("adopted_refused").await, 7);
+    assert_eq!(second.counter("adopted_refused").await, 8);
     second.wait_for_log("refused after the switch: give the lock an expiry").await;
 
     for (pattern, cause, _) in CASES {

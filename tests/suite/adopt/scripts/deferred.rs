@@ -1,6 +1,4 @@
-//! A lock script's writes to other keys reach the upstream after the lock has changed.
-
-use std::time::Duration;
+//! A lock script's signal to waiters reaches the upstream after the lock has changed. Its other writes are refused.
 
 use support::resp::encode_command;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
@@ -10,7 +8,7 @@ use crate::common::{PROXY, voters};
 
 /// A Lua script that releases a lock and wakes a waiting client.
 const WAKE: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
-                    redis.call('rpush', KEYS[2], KEYS[1]) return redis.call('del', KEYS[1])";
+                    redis.call('rpush', KEYS[2], 1) redis.call('ltrim', KEYS[2], 0, 0) return redis.call('del', KEYS[1])";
 
 /// A Lua script that saves data if its lock is still held.
 const SAVE: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end redis.call('incr', KEYS[2]) return 1";
@@ -29,7 +27,7 @@ async fn outcome(client: &mut ByteClient, script: &str, read: &str) -> Vec<Value
 }
 
 #[tokio::test]
-async fn writes_to_other_keys_match_a_single_server() {
+async fn signals_match_a_single_server() {
     for (&kind, sharing) in Kind::all().iter().cycle().zip(["off", "on"]) {
         let upstream = Server::start(kind, ServerOptions::default()).await;
         let options = adopting(shared(kind, 3).await.addresses(), &upstream).set("upstream_sharing", sharing);
@@ -38,12 +36,9 @@ async fn writes_to_other_keys_match_a_single_server() {
         let (mut direct, mut adopted) = (upstream.connect().await, proxy.connect().await);
         adopted.call(&["SELECT", "1"]).await;
         for (writes, read) in [
-            ("W('rpush', O, 1, 2.5, 'c') W('lpush', O, 0) W('ltrim', O, 0, 2) W('del', KEYS[1])", "LRANGE other 0 -1"),
-            ("W('set', O, 5) W('incrby', O, 2) W('unlink', KEYS[1])", "GET other"),
-            ("W('set', O, 5) W('del', KEYS[1], O)", "EXISTS other"),
-            ("W('hset', O, ARGV[1], 1) W('pexpire', O, 50000)", "PERSIST other"),
-            ("W('zadd', O, 1, 'a', 2, 'b') W('zrem', O, 'a') W('del', KEYS[1])", "ZRANGE other 0 -1"),
-            ("W('sadd', O, 'a') W('del', KEYS[1]) do return {err = 'LATE x'} end W('sadd', O, 'b')", "SMEMBERS other"),
+            ("W('lpush', O, 1) W('lpush', O, 'free') W('ltrim', O, 0, 0) W('del', KEYS[1])", "LRANGE other 0 -1"),
+            ("W('del', KEYS[1], O) W('rpush', O, 1) W('pexpire', O, 50000)", "PERSIST other"),
+            ("W('unlink', O, KEYS[1]) W('rpush', O, 1) do return {err = 'LATE x'} end W('del', O)", "LLEN other"),
         ] {
             let script = format!("local W, O = redis.call, KEYS[2] {writes} return 1");
             let expected = outcome(&mut direct, &script, read).await;
@@ -62,13 +57,13 @@ async fn pipelined_releases_each_wake_a_waiter_after_the_lock() {
     }
     // This client has no connection to the upstream yet, and leaves as soon as it has its replies.
     let mut client = proxy.connect().await;
-    let releases = keys.iter().flat_map(|key| encode_command(&["EVAL", WAKE, "2", key, "wake", "me"]));
+    let releases = keys.iter().flat_map(|key| encode_command(&["EVAL", WAKE, "2", key, &format!("wake:{key}"), "me"]));
     client.send_raw(releases.collect::<Vec<u8>>()).await;
     let release = async move { client.read_replies(20).await };
     let wait = async {
-        for _ in &keys {
-            let Value::Array(woken) = upstream.command(&["BLPOP", "wake", "0"]).await else { panic!("an element") };
-            assert_eq!(take(&proxy, &woken[1].text(), "you").await, Value::ok());
+        for key in &keys {
+            assert_eq!(upstream.command(&["BLPOP", &format!("wake:{key}"), "0"]).await.items()[1], Value::bulk("1"));
+            assert_eq!(take(&proxy, key, "you").await, Value::ok());
         }
     };
     assert_eq!(tokio::join!(release, wait).0, vec![Value::Integer(1); 20]);
@@ -91,7 +86,7 @@ async fn a_refused_script_changes_neither_key() {
 async fn a_failed_write_is_reported_and_the_lock_released() {
     let (Front { mut upstream, proxy, .. }, key) = (Front::start(Kind::any()).await, lock());
     upstream.command(&["SET", "wake", "not a list"]).await;
-    for (failures, logged) in [(1, "WRONGTYPE"), (2, "was not sent")] {
+    for (failures, logged) in [(2, "WRONGTYPE"), (4, "was not sent")] {
         assert_eq!(take(&proxy, &key, "me").await, Value::ok());
         let mut client = proxy.connect().await;
         assert_eq!(client.call(&["EVAL", WAKE, "2", &key, "wake", "me"]).await, Value::Integer(1));
@@ -102,46 +97,32 @@ async fn a_failed_write_is_reported_and_the_lock_released() {
 }
 
 #[tokio::test]
-async fn a_save_and_the_release_behind_it_wait_for_the_upstream_but_waking_does_not() {
-    let Front { mut upstream, proxy, .. } = Front::start(Kind::any()).await;
-    let [saved, woken] = [lock(), lock()];
-    for key in [&saved, &woken] {
-        assert_eq!(take(&proxy, key, "me").await, Value::ok());
-    }
-    let mut clients = [proxy.connect().await, proxy.connect().await];
-    for client in &mut clients {
-        client.call(&["GET", "state"]).await;
-        client.call(&["GET", &saved]).await;
-    }
-    let [holder, other] = &mut clients;
+async fn waking_does_not_wait_for_the_upstream() {
+    let (Front { mut upstream, proxy, .. }, key) = (Front::start(Kind::any()).await, lock());
+    let mut holder = proxy.connect().await;
+    holder.call(&["GET", "state"]).await;
+    assert_eq!(holder.call(&["SET", &key, "me", "NX", "EX", "50"]).await, Value::ok());
 
     upstream.pause();
-    holder.send(&["EVAL", SAVE, "2", &saved, "state", "me"]).await;
-    holder.send(&["DEL", &saved]).await;
-    assert!(holder.is_quiet_for(Duration::from_millis(300)).await);
-    assert_eq!(other.call(&["GET", &saved]).await, Value::bulk("me"));
-    assert_eq!(other.call(&["EVAL", WAKE, "2", &woken, "wake", "me"]).await, Value::Integer(1));
-
+    assert_eq!(holder.call(&["EVAL", WAKE, "2", &key, "wake", "me"]).await, Value::Integer(1));
     upstream.resume();
-    assert_eq!(holder.read_replies(2).await, vec![Value::Integer(1); 2]);
-    assert_eq!(upstream.command(&["GET", "state"]).await, Value::bulk("1"));
+    assert_eq!(upstream.command(&["BLPOP", "wake", "0"]).await.items()[1], Value::bulk("1"));
 }
 
 #[tokio::test]
-async fn a_failed_save_fails_its_script_and_withdraws_only_a_new_grant() {
+async fn a_script_that_saves_data_is_refused_before_anything_changes() {
     const TAKE: &str = "redis.call('set', KEYS[1], 'me', 'nx', 'px', 50000) redis.call('incr', KEYS[2])";
-    let Front { mut upstream, proxy, .. } = Front::start(Kind::any()).await;
+    const FINISH: &str = "redis.call('rpush', KEYS[2], ARGV[1]) return redis.call('del', KEYS[1])";
+    let Front { upstream, proxy, .. } = Front::start(Kind::any()).await;
     let [held, free] = [lock(), lock()];
-    upstream.command(&["RPUSH", "state", "not a number"]).await;
     assert_eq!(take(&proxy, &held, "me").await, Value::ok());
 
-    for error in ["WRONGTYPE", "UPSTREAMDOWN"] {
-        for (script, key) in [(SAVE, &held), (TAKE, &free)] {
-            let reply = proxy.command(&["EVAL", script, "2", key, "state", "me"]).await;
-            assert!(reply.is_error_with(error), "{reply:?}");
-        }
-        eventually(async || proxy.command(&["EXISTS", &free]).await == Value::Integer(0), "the withdrawal").await;
-        assert_eq!(proxy.command(&["GET", &held]).await, Value::bulk("me"));
-        upstream.kill();
+    for (script, key) in [(SAVE, &held), (FINISH, &held), (TAKE, &free)] {
+        let reply = proxy.command(&["EVAL", script, "2", key, "state", "me"]).await;
+        assert!(reply.is_error_with("ERR") && reply.text().ends_with("with a separate command"), "{reply:?}");
     }
+    assert_eq!(proxy.command(&["EXISTS", &free]).await, Value::Integer(0));
+    assert_eq!(proxy.command(&["GET", &held]).await, Value::bulk("me"));
+    assert_eq!(upstream.command(&["DBSIZE"]).await, Value::Integer(0));
+    proxy.wait_for_log("lock code is refused: save data").await;
 }
