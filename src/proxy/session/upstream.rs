@@ -172,6 +172,8 @@ pub(super) struct UpstreamRelay {
     /// The `WATCH` and queued commands on adopted locks for the current or next transaction. `None` if it involves no
     /// such lock.
     transaction: Option<Box<adopting::LockTransaction>>,
+    /// Whether the last relayed request was `MULTI`, so that the upstream's part of the transaction is empty.
+    has_relayed_only_multi: bool,
     /// Whether the client has sent a command on an adopted lock.
     uses_adopted: bool,
     /// The database of the client's last `SELECT`, even if that was refused in a pipeline or a transaction.
@@ -234,6 +236,7 @@ impl UpstreamRelay {
             selected_before: None,
             script_lookup: ScriptLookup::Idle,
             pending: None,
+            has_relayed_only_multi: false,
             uses_adopted: false,
             last_request: LastRequest::Handshake,
             upstream_auth: UpstreamAuth::default(),

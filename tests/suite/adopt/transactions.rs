@@ -26,11 +26,12 @@ const SCENARIOS: &[&str] = &[
     "SET K me NX EX 50; WATCH K; MULTI; DEL K; DISCARD; GET K; WATCH K; MULTI; DEL K; GET K K; EXEC; GET K",
     "SET K me NX EX 50; WATCH K; MULTI; DEL K; RESET; EXEC; MULTI; DEL K; RESET; MULTI; EXEC; GET K",
     "MULTI; SETNX K me; EXPIRE K 50; EXEC; MULTI; SETNX K you; EXPIRE K 50; EXEC; GET K",
-    "MULTI; RPUSH D a b; SET K me NX EX 50; LRANGE D 0 -1; INCR D; SET L me NX EX 50; GET K; PING; EXEC; GET L",
+    "SET K me NX EX 50; MULTI; RPUSH D a b; EXPIRE K 40; LRANGE D 0 -1; INCR D; DEL L; GET K; PING; EXEC; GET L",
+    "INCR D; MULTI; SET K me NX EX 50; SET L me NX EX 50; EXEC; MULTI; INCR D; EXEC; MULTI; SET K you NX EX 50; EXEC",
     "SET K me NX EX 50; MULTI; DEL K; INCR D; DISCARD; MULTI; EXEC; MULTI; DEL K; INCR; EXEC; GET K",
     "SET K me NX EX 50; WATCH D; other INCR D; MULTI; INCR D; DEL K; EXEC; GET K; WATCH K; MULTI; DEL K; EXEC",
     "SET K me NX EX 50; DEL L K K; SET K me NX EX 50; SET L me NX EX 50; UNLINK K L; GET K; GET L; DEL K L; DEL K K",
-    "SET K me NX EX 50; MULTI; SET L me NX EX 50; INCR D; DEL K L; GET L; DEL L K; EXEC; GET K",
+    "SET K me NX EX 50; SET L me NX EX 50; MULTI; INCR D; DEL K L; GET L; DEL L K; EXEC; GET K",
     "SET K me NX EX 50; WATCH K; DEL L K; MULTI; SETEX K 50 me; EXEC; GET K",
     "SET K me NX EX 50; WATCH K; MULTI; PUBLISH D 1; DEL K; PUBLISH D K; EXEC; GET K",
 ];
@@ -113,6 +114,20 @@ async fn unsupported_transactions_are_not_partly_run() {
         let [.., end, holder, data] = &replies[..] else { panic!("{scenario}") };
         assert!(end.is_null() || end.is_error_with("E"), "{scenario}: {replies:?}");
         assert_eq!((holder, data), (&Value::bulk("me"), &Value::Integer(0)), "{scenario}");
+    }
+}
+
+/// Its other commands would run before the lock is taken, and could miss the previous holder's writes.
+#[tokio::test]
+async fn a_transaction_cannot_take_a_lock_and_use_data() {
+    let (front, key) = (Front::start(Kind::any()).await, lock());
+    for commands in ["SET K me NX EX 50; INCR D", "INCR D; SETNX K me; EXPIRE K 50", "DEL L; INCR D; SETEX K 50 me"] {
+        for sending in [Sending::Pipelined, Sending::OneByOne] {
+            let replies = through(&front, &format!("MULTI; {commands}; EXEC; EXISTS K; EXISTS D"), &key, sending).await;
+            let [.., end, holder, data] = &replies[..] else { panic!("{commands}") };
+            assert!(end.is_error_with("EXECABORT") && end.text().ends_with("with a separate command"), "{end:?}");
+            assert_eq!([holder, data], [&Value::Integer(0); 2], "{commands}");
+        }
     }
 }
 

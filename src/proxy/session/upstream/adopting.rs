@@ -5,7 +5,8 @@
 //! EXEC, and needs no upstream. It may only change that lock and publish, because the primaries cannot guard a write to
 //! another server. **Any other** runs on the upstream, and its lock commands are held back. They run after the upstream
 //! has executed its part, and their replies are interleaved with the upstream's. A lock is therefore released after the
-//! writes that it protects, and not at all if those are discarded.
+//! writes that it protects, and not at all if those are discarded. For the same reason it may take a lock only if it has
+//! no other commands: they would run before the previous holder has finished.
 //!
 //! Until the switch, a pending lock's commands are [queued on the upstream](super::queuing) instead, where that is safe.
 
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
 
+use super::barrier::ABORTED;
 use super::journal::Role;
 use super::pending::{Way, shows_client_kind, words_in};
 use super::switch_watch::SwitchWatch;
@@ -34,6 +36,11 @@ use crate::session::client::ClientStream;
 use crate::session::mode::ConnectionState;
 
 pub(super) const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";
+
+const TAKEN_ALONE: &str = "a transaction that takes it can have no commands on other keys";
+
+const ABORTED_TAKE: &str = "EXECABORT Transaction discarded because it takes a lock that the proxy's setting `adopt` \
+    keeps apart from other keys. Take the lock first, with a separate command";
 
 /// Whether the other proxies have been asked for the script of the client's next request.
 pub(super) enum ScriptLookup {
@@ -263,11 +270,35 @@ impl UpstreamRelay {
             self.arm_reply_deadline();
             return Some(RelayStep::Wait);
         }
-        if stage == TransactionStage::Relayed && !self.mode.is_plain_transaction() {
+        if stage == TransactionStage::Relayed
+            && let Some(error) = self.check_exec(session)
+        {
             self.transaction = None;
-            return Some(self.begin_reading(ReadFor::DiscardingTransaction));
+            return Some(self.begin_reading(ReadFor::DiscardingTransaction(error)));
         }
         Some(self.begin_reading(ReadFor::Adopted))
+    }
+
+    /// Returns the error for the `EXEC` of a relayed transaction with lock commands, if it must not run.
+    fn check_exec(&self, session: &SessionView<'_>) -> Option<&'static str> {
+        if !self.mode.is_plain_transaction() {
+            return Some(ABORTED);
+        }
+
+        let service = session.service;
+        let adopt = service.adopt.as_ref()?;
+        let transaction = self.transaction.as_ref().filter(|_| !self.has_relayed_only_multi)?;
+        let takes = transaction.codes.iter().chain(&transaction.guarded).filter(|code| code.may_take());
+        for code in takes {
+            let key = code.resource.as_bytes();
+            let error = transaction_error(code, TAKEN_ALONE);
+            if !adopt.is_pending(key) || service.switches.is_switched(key) {
+                service.report_refused(Some(session.connection.client()), "exec", key, &error);
+                return Some(ABORTED_TAKE);
+            }
+            service.report_future_refusal(&[key], "exec", &error);
+        }
+        None
     }
 
     /// Intercepts a request that names the key of an adopted lock, or is incomplete and still might. Returns the next
@@ -563,7 +594,7 @@ impl UpstreamRelay {
             // Any → none.
             (Watching, "unwatch", 1) | (Queuing | Aborted, "discard", 1) => return Ok(RelayEvent::Reply(Reply::OK)),
             (Queuing, "exec", 1) => return Ok(transaction.into_event(Vec::new())),
-            (Aborted, "exec", 1) => return Ok(error("EXECABORT Transaction discarded because of previous errors.")),
+            (Aborted, "exec", 1) => return Ok(error(ABORTED)),
             // Watching → Queuing.
             (Watching, "multi", 1) => {
                 transaction.stage = Queuing;
@@ -628,6 +659,7 @@ impl UpstreamRelay {
         if matches!((head.word(0), head.words), (b"exec" | b"quit", _) | (b"discard" | b"reset", 1)) {
             self.transaction = None;
         }
+        self.has_relayed_only_multi = head.word(0) == b"multi";
         let service = session.service;
         let longest = if service.adopt.is_some() { service.limits.request_bytes } else { LOCK_SCRIPT_BYTES };
         let request = client.input.get_mut(begin..).unwrap_or_default();
@@ -704,7 +736,7 @@ pub(super) fn unqueued_reply(code: &LockCode, reply: Bytes, service: &Service) -
     match pending::read(code, reply, service) {
         Some(Ok(mut ran)) => RelayEvent::Reply(ran.replies.pop().unwrap_or(Reply::Null)),
         Some(Err(failure)) => RelayEvent::Reply(failure),
-        None => error("EXECABORT Transaction discarded because of previous errors."),
+        None => error(ABORTED),
     }
 }
 

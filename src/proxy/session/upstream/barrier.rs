@@ -34,6 +34,8 @@ use crate::session::client::ClientStream;
 use crate::session::mode::ConnectionState;
 use crate::{local, router};
 
+pub(super) const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
+
 const LOCKED_OUT: &str = "NOAUTH the upstream's default user lacks the rights that locks require. Log in as another \
     user, allow it ECHO, or set auth.allow_anonymous";
 
@@ -51,9 +53,9 @@ pub(super) enum ReadFor {
     /// The request is a lock command that cannot run in this connection state: in a transaction or subscription, or
     /// while replies are switched off.
     Misplaced(ConnectionState),
-    /// The request is the `EXEC` of a transaction in which a lock command was refused, so the proxy discards the
+    /// The request is the `EXEC` of a transaction that is refused with this error, so the proxy discards the
     /// transaction instead.
-    DiscardingTransaction,
+    DiscardingTransaction(&'static str),
     /// The proxy intercepts the request because the client has not sent the proxy's password yet, or because the
     /// request contains it.
     Authentication,
@@ -74,8 +76,8 @@ pub(super) enum InternalRequest {
     /// A `COMMAND` query to the upstream. The proxy adds its own commands to the reply before passing it to the client.
     Merge(Merge),
     /// A `DISCARD` that the proxy sends in place of the client's `EXEC`, because a command in the transaction was
-    /// refused.
-    Discard,
+    /// refused. The client gets this error.
+    Discard(&'static str),
     /// The `EXEC` that runs a transaction's ordinary commands on the upstream. The transaction's commands on locks run
     /// afterwards, on the primaries.
     Exec,
@@ -217,8 +219,8 @@ impl UpstreamRelay {
                 self.queue_guarded(session, &request.arguments, watch).err().map(RelayEvent::refuse)
             }
             ReadFor::Misplaced(state) => self.refuse_misplaced(session, state, request),
-            ReadFor::DiscardingTransaction => {
-                self.gate = RequestGate::AwaitingReply(InternalRequest::Discard);
+            ReadFor::DiscardingTransaction(error) => {
+                self.gate = RequestGate::AwaitingReply(InternalRequest::Discard(error));
                 encode_request(&[b"DISCARD"], &mut self.internal_requests);
                 self.mode.sent_internal();
                 None
@@ -382,14 +384,13 @@ impl UpstreamRelay {
             InternalRequest::SwitchWatch(exchange) => self.exchanged(*exchange, answer, session.service),
             InternalRequest::Exec if self.run_again(&answer, session.service) => None,
             InternalRequest::Exec => Some(self.executed(answer, session.service)),
-            InternalRequest::Discard => {
+            InternalRequest::Discard(error) => {
                 self.mode.discarded();
                 self.client_state.unwatched();
                 if self.end_transaction() {
                     return Some(RelayEvent::Reply(Reply::NullArray));
                 }
-                let text = "EXECABORT Transaction discarded because of previous errors.";
-                Some(RelayEvent::Reply(Reply::Error(text.into())))
+                Some(RelayEvent::Reply(Reply::Error(error.into())))
             }
             // The database is selected again on the connection that the client's next `AUTH` opens.
             InternalRequest::Credentials(_)

@@ -4,6 +4,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::Probe;
+use super::barrier::ABORTED;
 use super::{
     AuthState, InternalRequest, LastRequest, ReadFor, RelayEvent, RequestGate, SessionView, UpstreamConnection,
     UpstreamRelay,
@@ -196,7 +197,7 @@ impl UpstreamRelay {
         match router::destination(head, session.connection.proxy_password()) {
             Destination::Authentication => self.read_when_settled(session, ReadFor::Authentication),
             Destination::Upstream(Effect::Exec) if self.mode.is_poisoned() && head.words == 1 => {
-                self.read_when_settled(session, ReadFor::DiscardingTransaction)
+                self.read_when_settled(session, ReadFor::DiscardingTransaction(ABORTED))
             }
             Destination::Upstream(_) => match self.take_adopted(client, session, head) {
                 Some(step) => step,

@@ -13,6 +13,7 @@ use std::iter::once;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::barrier::ABORTED;
 use super::journal::Journal;
 use super::pending::words_in;
 use super::queuing::can_queue_guard;
@@ -373,7 +374,7 @@ impl UpstreamRelay {
 
         let (command, request): (&[u8], _) = if self.mode.is_poisoned() {
             self.transaction = None;
-            (b"DISCARD", InternalRequest::Discard)
+            (b"DISCARD", InternalRequest::Discard(ABORTED))
         } else {
             (b"EXEC", InternalRequest::Exec)
         };

@@ -13,7 +13,7 @@ const SWITCH: &str = "switch *lock:* --yes";
 #[tokio::test]
 async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is_accepted() {
     // The pattern, the cause, and the commands through the second proxy.
-    const CASES: [(&str, &str, &str); 16] = [
+    const CASES: [(&str, &str, &str); 17] = [
         ("a:*", "expiry", "SET a:1 me NX; DEL a:1"),
         ("b:*", "code", "EVAL BOTH 2 b:1 c:1; DEL b:1 c:1"),
         ("c:*", "code", ""),
@@ -28,6 +28,7 @@ async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is
         ("*:k", "events", "SET app:k me NX PX 1; PSUBSCRIBE __key*__:app:*"),
         ("l:*", "code", "MULTI; DEL result l:1; EXEC"),
         ("m:*", "code", "WATCH m:1; MULTI; SET result 1; EXEC"),
+        ("mixed:*", "code", "MULTI; SET mixed:1 me NX EX 50; GET result; EXEC"),
         ("n:*", "code", "EVAL OWN 1 n:1 1"),
         ("o:*", "events", "PSUBSCRIBE *keyspace*:o:*"),
     ];
@@ -36,7 +37,7 @@ async fn what_adoption_would_refuse_at_any_proxy_prevents_the_switch_until_it_is
     let (first, second) = (start(options.clone()).await, start(options).await);
     run(&first, "SET g:1 me NX PX 1").await;
     join_all(CASES.map(|(.., commands)| run(&second, commands))).await;
-    assert_eq!(second.counter("adopted_refused").await, 8);
+    assert_eq!(second.counter("adopted_refused").await, 9);
     second.wait_for_log("refused after the switch: give the lock an expiry").await;
 
     for (pattern, cause, _) in CASES {
