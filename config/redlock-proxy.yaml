@@ -64,8 +64,8 @@ cluster_address_map: null # a mapping from host:port to host:port
 upstream: null # an address, a mapping, a list of them, or a Sentinel service
 
 # While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` does
-# too, but answers PING.
-upstream_down: close # close or error or ping
+# too, but answers PING. `auto` is `ping` with `adopt`, and otherwise `close`.
+upstream_down: auto # auto or close or error or ping
 
 # Timeout for connecting to the upstream. Replies have none.
 upstream_connect_timeout_ms: 10000 # milliseconds, 1 to 600000

@@ -405,6 +405,13 @@ impl Effective {
     }
 }
 
+/// Adopted locks outlive the upstream only if their clients stay connected, to renew them.
+fn upstream_down(values: &mut Values, adopt: Option<&Adopt>) -> UpstreamDown {
+    let has_adopted = adopt.is_some_and(|adopt| !adopt.patterns().is_empty());
+    let automatic = if has_adopted { UpstreamDown::Ping } else { UpstreamDown::Close };
+    values.choice(&keys::UPSTREAM_DOWN).unwrap_or(automatic)
+}
+
 /// Builds the `Config` from the settings in `values`. Returns `None` only after recording an error in `values`.
 fn config(values: &mut Values) -> Option<Config> {
     let listen = values.listen();
@@ -415,6 +422,7 @@ fn config(values: &mut Values) -> Option<Config> {
     let total = if values.problems.len() == before { primaries.len() } else { 0 };
     let upstream = upstream(values, &primaries);
     let adopt = values.adopt(upstream.is_some());
+    let upstream_down = upstream_down(values, adopt.as_deref());
     let quorum = quorum(values, total, primaries_key(&primaries));
     let password = values.password(&keys::AUTH_PASSWORD, &keys::AUTH_PASSWORD_FILE);
     let users = values.users(password.is_some());
@@ -428,7 +436,7 @@ fn config(values: &mut Values) -> Option<Config> {
         primaries,
         upstream,
         adopt,
-        upstream_down: values.choice(&keys::UPSTREAM_DOWN),
+        upstream_down,
         upstream_connect_timeout: duration(values, &keys::UPSTREAM_CONNECT_TIMEOUT_MS),
         upstream_sharing: values.boolean(&keys::UPSTREAM_SHARING).into(),
         quorum: quorum.or_else(|| Quorum::majority(1))?,

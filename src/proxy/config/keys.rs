@@ -265,10 +265,13 @@ keys! {
         "Maps the nodes' announced addresses to reachable ones.";
     UPSTREAM: Special = "upstream", "", Special(Kind::Upstream),
         "The server for ordinary commands, such as GET and SET. With null, the proxy serves only locks.";
-    UPSTREAM_DOWN: Choice<UpstreamDown, 3> = "upstream_down", "",
-        Choice { words: &["close", "error", "ping"], meanings: [UpstreamDown::Close, UpstreamDown::Error, UpstreamDown::Ping] },
+    UPSTREAM_DOWN: Choice<Option<UpstreamDown>, 4> = "upstream_down", "",
+        Choice {
+            words: &["auto", "close", "error", "ping"],
+            meanings: [None, Some(UpstreamDown::Close), Some(UpstreamDown::Error), Some(UpstreamDown::Ping)],
+        },
         "While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` \
-         does too, but answers PING.";
+         does too, but answers PING. `auto` is `ping` with `adopt`, and otherwise `close`.";
     UPSTREAM_CONNECT_TIMEOUT_MS: Integer = "upstream_connect_timeout_ms", "milliseconds",
         Integer::within(limits::UPSTREAM_CONNECT_TIMEOUT_MS, limits::UPSTREAM_CONNECT_TIMEOUT_MS_DEFAULT),
         "Timeout for connecting to the upstream. Replies have none.";

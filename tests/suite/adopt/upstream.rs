@@ -9,7 +9,7 @@ use super::{adopting, lock};
 use crate::common::{PROXY, start};
 
 async fn options(upstream: &Server) -> ProxyOptions {
-    adopting(shared(Kind::any(), 3).await.addresses(), upstream).set("upstream_down", "ping")
+    adopting(shared(Kind::any(), 3).await.addresses(), upstream)
 }
 
 #[tokio::test]

@@ -71,7 +71,6 @@ fn print_settings(relayed: &[Fields<'_>], current_max_ttl_ms: Option<u64>) {
             ));
         }
     }
-    print("upstream_down: ping\n");
 }
 
 /// Whether the upstream says that some hash slots are out of a script's reach.

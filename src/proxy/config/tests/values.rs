@@ -318,13 +318,26 @@ fn a_boolean_is_true_or_false_from_every_source() {
 }
 
 #[test]
+fn upstream_down_is_ping_by_default_only_with_adopted_locks() {
+    for source in SOURCES {
+        let with = |key| three_primaries().key(source, &keys::UPSTREAM, "data:6379").key(source, key, "lock-a");
+        assert_eq!(with(&keys::ADOPT).config().upstream_down, UpstreamDown::Ping);
+        assert_eq!(with(&keys::ADOPT_PENDING).config().upstream_down, UpstreamDown::Close);
+        assert_eq!(
+            with(&keys::ADOPT).key(source, &keys::UPSTREAM_DOWN, "close").config().upstream_down,
+            UpstreamDown::Close
+        );
+    }
+}
+
+#[test]
 fn upstream_down_takes_a_keyword() {
     let key = &keys::UPSTREAM_DOWN;
     assert_eq!(three_primaries().config().upstream_down, UpstreamDown::Close);
     for source in SOURCES {
         assert_eq!(three_primaries().key(source, key, "close").config().upstream_down, UpstreamDown::Close);
         assert_eq!(three_primaries().key(source, key, "error").config().upstream_down, UpstreamDown::Error);
-        let expected = format!("{}`retry` is not known; expected: close or error or ping", source.place(key));
+        let expected = format!("{}`retry` is not known; expected: auto or close or error or ping", source.place(key));
         assert_eq!(three_primaries().key(source, key, "retry").refusal(), expected);
     }
 }

@@ -61,7 +61,7 @@ async fn an_undecided_renewal_keeps_the_watchdog_running() {
 #[tokio::test]
 async fn ping_is_answered_without_the_upstream_if_that_is_configured() {
     let Front { primaries, mut upstream, .. } = Front::start(Kind::any()).await;
-    let proxy = start(adopting(primaries.addresses(), &upstream).set("upstream_down", "ping")).await;
+    let proxy = start(adopting(primaries.addresses(), &upstream)).await;
     assert_eq!(proxy.command(&["PING"]).await, Value::simple("PONG"));
     upstream.pause();
     assert_eq!(proxy.command(&["PING"]).await, Value::simple("PONG"));
