@@ -125,6 +125,11 @@ impl Precedence {
         self.records.iter().map(|(record, _)| record)
     }
 
+    /// Whether this very version is known to precede the command, or a prompt reply has shown it.
+    pub fn knows_version(&self, record: &AdoptedRecord) -> bool {
+        self.records().any(|known| known.version_id() == record.version_id())
+    }
+
     /// Records outlive their ttl by `margin`, so for that long after a timely command no other grant can begin.
     pub fn may_change(&self, record: &AdoptedRecord, intent: Intent, margin: Duration) -> Permission {
         let target = match (self.is_answered, intent) {

@@ -531,6 +531,9 @@ impl<'a> Execution<'a> {
                 Some(_) if !self.is_meant_for(state.latest(), &evaluated.change).await => {
                     return self.precede(state.latest());
                 }
+                Some(_) if self.shortens_later_write(state, &evaluated.change).await => {
+                    return self.precede(state.latest());
+                }
                 Some(proposal) => (proposal, Some(evaluated)),
                 None if state.is_chosen() => {
                     self.note_refusal(state, read.with(|records| records.asked));

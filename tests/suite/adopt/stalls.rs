@@ -230,6 +230,35 @@ async fn a_delayed_take_that_renews_shortens_no_later_grant() {
     assert_eq!(replies[8], Value::Array(vec![Value::Integer(0), Value::Integer(1)]));
 }
 
+/// The client gives up on a renewal in a frozen proxy, and gets a longer ttl for the same value from another.
+#[tokio::test]
+async fn a_delayed_renewal_shortens_no_later_grant_or_renewal() {
+    const SHORTEN: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], 5000)";
+    let stage = Stage::start().await;
+    let [regranted, renewed, untouched] = [(); 3].map(|()| stage.taken(&stage.other));
+    let (regranted, renewed, untouched) = tokio::join!(regranted, renewed, untouched);
+    let mut clients = join_all([(); 3].map(|()| stage.proxy.connect())).await;
+    join_all(clients.iter_mut().map(|client| client.call(&["GET", "page"]))).await;
+    assert!(clients[0].is_quiet_for(STALL / 3).await);
+
+    stage.proxy.pause();
+    for (client, key) in clients.iter_mut().zip([&regranted, &renewed, &untouched]) {
+        client.send(&["EVAL", SHORTEN, "1", key, "me"]).await;
+    }
+    assert!(clients[0].is_quiet_for(STALL).await);
+    assert_eq!(release(&stage.other, &regranted, "me").await, Value::Integer(1));
+    assert_eq!(take(&stage.other, &regranted, "me").await, Value::ok());
+    assert_eq!(stage.other.command(&["PEXPIRE", &renewed, "50000"]).await, Value::Integer(1));
+    stage.proxy.resume();
+
+    let replies = join_all(clients.iter_mut().map(ByteClient::read_reply)).await;
+    assert_eq!(replies[2], Value::Integer(1));
+    for (key, is_shortened) in [(&regranted, false), (&renewed, false), (&untouched, true)] {
+        let left_ms = stage.other.command(&["PTTL", key]).await.integer();
+        assert_eq!(left_ms < 10_000, is_shortened, "{left_ms} ms after {replies:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_delayed_take_that_renews_prolongs_a_later_grant() {
     const TAKE: &str =

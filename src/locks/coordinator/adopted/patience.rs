@@ -22,8 +22,8 @@ use crate::coordinator::tombstones::Confirmations;
 use crate::coordinator::{ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{ADOPTED_BACKOFF, ADOPTED_RETRY_TIME, RECONNECT_MAX, REPAIR_DELAY};
 use crate::lock::{
-    AdoptedRecord, Intent, KeyState, Moment, NodeSet, Outlook, Permission, Precedence, ReleaseTally, SafetyBounds,
-    Target,
+    AdoptedRecord, GrantState, Intent, KeyState, Moment, NodeSet, Outlook, Permission, Precedence, ReleaseTally,
+    SafetyBounds, Target,
 };
 use crate::primary::{Count, SingleRound};
 
@@ -67,6 +67,11 @@ pub(super) struct Patience {
 impl Patience {
     pub(super) fn after_reply(&self) -> Self {
         Self { precedence: self.precedence.clone().after_reply(), first_held: None, ..*self }
+    }
+
+    /// Whether the command began late, or has waited for the primaries.
+    pub(super) fn was_delayed(&self) -> bool {
+        self.has_waited || !self.precedence.is_prompt(self.began)
     }
 
     /// Whether this proxy has granted or renewed the grant of `record`.
@@ -313,6 +318,31 @@ impl Execution<'_> {
             self.patience.precedence.note_older(record.clone());
         }
         is_older
+    }
+
+    /// Whether `change` would cut short a ttl that may have been set after the command arrived. Its client may have given
+    /// up on it, and then asked another proxy for a longer ttl with the same value.
+    pub(super) async fn shortens_later_write(&mut self, state: &GrantState, change: &KeyChange) -> bool {
+        let coordinator = self.coordinator;
+        let record = state.latest();
+        let (KeyChange::Renew(asked_ms) | KeyChange::Overwrite(_, Some(asked_ms))) = change else { return false };
+        let shortens = *asked_ms < coordinator.shown_ms(state);
+        if !shortens || !self.patience.was_delayed() || self.patience.precedence.knows_version(record) {
+            return false;
+        }
+        if self.client.has_left() {
+            return true;
+        }
+
+        self.guard = None;
+        let lock = (&self.code.resource, record);
+        let asked =
+            coordinator.is_older(lock, Subject::Version, &self.patience.precedence, coordinator.contention_time());
+        let is_older = Box::pin(asked).await == Some(true);
+        if is_older {
+            self.patience.precedence.note_older(record.clone());
+        }
+        !is_older
     }
 
     /// Asks for the age of the version and, if that is a renewal's and leaves a doubt, for that of the grant.

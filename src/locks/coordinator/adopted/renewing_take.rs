@@ -68,10 +68,9 @@ impl Execution<'_> {
         }
 
         // A take is meant for no particular grant. But after a delay, it must not shorten a later one.
-        let was_delayed = self.patience.has_waited || !self.patience.precedence.is_prompt(self.patience.began);
         let shortens =
             matches!(evaluated.change, KeyChange::Renew(ms) if state.left() > Some(Duration::from_millis(ms)));
-        if self.client.has_left() || (was_delayed && shortens) {
+        if self.client.has_left() || (self.patience.was_delayed() && shortens) {
             return Some(Err(OUTDATED));
         }
         self.patience.precedence.note_older(latest.clone());
