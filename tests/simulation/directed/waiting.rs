@@ -94,7 +94,13 @@ fn blames_ttl(request: &Request) -> bool {
 #[track_caller]
 fn assert_fails_alone(mistaken: Client, round_trip: Ms, others: &[Client]) {
     let kind = mistaken.kind;
-    let mut schedule = Schedule::new(60_000, [(0, Slow(PROXIES, ABC, round_trip - 2, EVER)), (10_000, Run(mistaken))]);
+    let mut schedule = Schedule::new(60_000, [(10_000, Run(mistaken))]);
+    if round_trip <= 60 {
+        schedule = schedule.with(|it| it.round_trip = (round_trip, round_trip));
+    } else {
+        // A new set does not begin at such a distance.
+        schedule.events.insert(0, (0, Slow(PROXIES, ABC, round_trip - 2, EVER)));
+    }
     for (number, other) in (1..).zip(others) {
         schedule.events.push((10_000 + number * 2_000.max(6 * round_trip), Run(Client { kind, ..*other })));
     }
@@ -123,7 +129,7 @@ fn a_crowd_whose_ttl_is_below_the_round_trip_delays_no_other_client() {
         let client = Client { ttl: 60, wait, pause: (100, 100), repeats: 1_000, ..ONCE };
         let crowd = Crowd { client, size: 25, arrivals: Arrivals::Every(0, 20) };
         let others = (0..20).map(|it| (11_000 + 700 * it, Run(Client { wait: 1_000 * (it % 2), ..ONCE })));
-        let schedule = Schedule::new(26_000, [(0, Slow(PROXIES, ABC, 60, EVER)), (10_000, RunCrowd(crowd))]);
+        let schedule = Schedule::new(26_000, [(10_000, RunCrowd(crowd))]).with(|it| it.round_trip = (62, 62));
 
         expect(&schedule.and(others), |world| {
             world.requests().filter(|it| it.answered < world.healed_at).all(|it| {
