@@ -77,7 +77,7 @@ pub(super) fn only_wake(writes: &[DeferredWrite], is_signal: impl Fn(&Bytes) -> 
 fn cuts(write: &[Bytes], list: &Bytes) -> bool {
     match write {
         [name, keys @ ..] if deletes(name) => keys.contains(list),
-        [_, key, first, last] => is_one_of(write, &["ltrim"]) && key == list && first == last,
+        [_, key, start, stop] => is_one_of(write, &["ltrim"]) && key == list && start == stop,
         _ => false,
     }
 }

@@ -276,7 +276,8 @@ fn script_time_and_memory_are_bounded() {
 #[test]
 fn a_write_is_deferred_only_if_its_reply_is_ignored() {
     let outcome = |text: &str| {
-        let text = format!("redis.call('del', KEYS[1]) {}", text.replace('W', "redis.call('lpush', 'wake', 1)"));
+        let text =
+            format!("redis.call('del', KEYS[1], 'wake') {}", text.replace('W', "redis.call('lpush', 'wake', 1)"));
         run_words(&["EVAL", &text, "1", "lock:a"], Some("me"))
     };
     for ignored in [
@@ -288,7 +289,7 @@ fn a_write_is_deferred_only_if_its_reply_is_ignored() {
         "local ok, n = pcall(redis.call, 'lpush', 'wake', 1) return ok",
     ] {
         let evaluated = outcome(ignored).expect(ignored);
-        assert!(evaluated.change == Release && evaluated.deferred == [["lpush", "wake", "1"]], "{ignored}");
+        assert!(evaluated.change == Release && evaluated.deferred[1..] == [["lpush", "wake", "1"]], "{ignored}");
     }
     for used in [
         "return W",

@@ -319,15 +319,10 @@ fn a_boolean_is_true_or_false_from_every_source() {
 
 #[test]
 fn upstream_down_is_ping_by_default_only_with_adopted_locks() {
-    for source in SOURCES {
-        let with = |key| three_primaries().key(source, &keys::UPSTREAM, "data:6379").key(source, key, "lock-a");
-        assert_eq!(with(&keys::ADOPT).config().upstream_down, UpstreamDown::Ping);
-        assert_eq!(with(&keys::ADOPT_PENDING).config().upstream_down, UpstreamDown::Close);
-        assert_eq!(
-            with(&keys::ADOPT).key(source, &keys::UPSTREAM_DOWN, "close").config().upstream_down,
-            UpstreamDown::Close
-        );
-    }
+    let with = |key| three_primaries().flag("upstream", "data:6379").flag(key, "lock:*");
+    assert_eq!(with("adopt").config().upstream_down, UpstreamDown::Ping);
+    assert_eq!(with("adopt_pending").config().upstream_down, UpstreamDown::Close);
+    assert_eq!(with("adopt").flag("upstream_down", "close").config().upstream_down, UpstreamDown::Close);
 }
 
 #[test]

@@ -60,7 +60,7 @@ async fn ordinary_locks_and_one_dead_primary_prevent_no_switch() {
         "SET lock:a me NX EX 30; EVAL ADD 1 lock:a 20000; WATCH lock:a; MULTI; DEL lock:a; EXEC",
         "EVAL ENTER 1 lock:h me 50000; HINCRBY lock:h me 1; EVAL LEAVE 1 lock:h me; EVAL LEAVE 1 lock:h me",
         "SELECT 1; GET lock:a; SET lock:b me NX EX 5; DEL lock:b; SET page text NX EX 9000",
-        "MULTI; SETNX lock:c me; INCR visits; EXPIRE lock:c 5; EXEC; DEL lock:c lock:d",
+        "MULTI; SETNX lock:c me; EXPIRE lock:c 5; EXEC; MULTI; INCR visits; DEL lock:c lock:d; EXEC",
         "WATCH lock:a; WATCH lock:a; MULTI; DEL lock:a; PUBLISH free a; EXEC; WATCH page; MULTI; DEL page; EXEC",
         "MULTI; HINCRBY lock:h me 1; EXPIRE lock:h 5; EXEC; DEL lock:h",
         "PSUBSCRIBE __keyspace@0__:session:* __keyevent@0__:lpush lock:* *:lock:* *keys*",
