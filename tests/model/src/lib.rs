@@ -79,6 +79,7 @@ mod properties;
 mod rounds;
 pub mod refill;
 pub mod release;
+pub mod shadows;
 pub mod sharing;
 mod show;
 mod state;
