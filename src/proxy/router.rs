@@ -78,7 +78,7 @@ pub enum Destination {
 /// example, `CLIENT` needs its subcommand.
 pub fn needs_another_word(head: &Head) -> bool {
     match head.word(0) {
-        b"info" | b"command" => head.word(1).is_empty(),
+        b"info" | b"command" | b"cluster" => head.word(1).is_empty(),
         _ => Relayed::needs_word(head),
     }
 }

@@ -193,6 +193,11 @@ pub enum CommandError {
         "ERR a request with several keys and more than {0} bytes is not passed on while the proxy's setting `adopt` makes some keys locks"
     )]
     AdoptedKeysUnseen(usize),
+    /// A client asks for a cluster's nodes. It begins as on a standalone Redis, so that clients which probe fall back.
+    #[error(
+        "ERR This instance has cluster support disabled by the proxy's setting `adopt`, since a cluster client would lock on the nodes: use a plain client for locks, and give a cluster client the nodes' addresses"
+    )]
+    AdoptedTopology,
     /// The named command has an expiry that Redis would also reject: one that is not positive, or would overflow.
     #[error("ERR invalid expire time in '{0}' command")]
     ExpireTime(&'static str),

@@ -1,11 +1,11 @@
 //! The recipe for an application on a Redis Cluster, whose nodes are both the primaries and the upstream.
 
-use support::{Cluster, ClusterOptions, Feature, Kind, Proxy, Value, eventually, tag_for};
+use support::{Cluster, ClusterOptions, Feature, Fleet, Kind, Proxy, Value, eventually, tag_for};
 
 use super::hashes::ENTER;
 use super::{release, take};
 use crate::cluster::options;
-use crate::common::{start, voters};
+use crate::common::{patient, start, voters};
 
 const SLOTS: [u16; 3] = [2730, 8192, 13653];
 
@@ -45,6 +45,28 @@ async fn locks_survive_a_failover_of_each_shard() {
     }
     assert_eq!(release(&proxy, "lock:string", "me").await, Value::Integer(1));
     assert_eq!(proxy.command(&["HGET", "lock:hash", "me"]).await, Value::bulk("1"));
+}
+
+#[tokio::test]
+async fn a_cluster_client_learns_no_nodes_from_a_proxy_that_adopts() {
+    let kind = Kind::any_with(Feature::ClusterBus);
+    let (primaries, upstream) = tokio::join!(Fleet::start(kind, 1), Cluster::start(kind, 1, 0));
+    let options = || patient(primaries.addresses()).set("upstream", upstream.address(0));
+    let (adopting, pending) = (options().set("adopt", "lock:*"), options().set("adopt_pending", "job:*"));
+
+    for (options, is_refused) in [(options(), false), (pending, false), (adopting, true)] {
+        let proxy = start(options).await;
+        let mut client = proxy.connect().await;
+        for subcommand in ["SLOTS", "shards", "Nodes"] {
+            let reply = client.call(&["CLUSTER", subcommand]).await;
+            assert_eq!(reply.is_error_with("ERR This instance has cluster support disabled"), is_refused, "{reply:?}");
+            assert_eq!(reply.is_error(), is_refused, "{reply:?}");
+        }
+
+        assert_eq!(client.call(&["CLUSTER", "KEYSLOT", ""]).await, Value::Integer(0));
+        // Clients ask any server whether it is a cluster, which must raise no alert.
+        assert_eq!(proxy.counter("adopted_refused").await, 0);
+    }
 }
 
 async fn wakes_a_waiter(proxy: &Proxy) {

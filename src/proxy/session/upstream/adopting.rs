@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::barrier::ABORTED;
 use super::journal::Role;
-use super::pending::{Way, shows_client_kind, words_in};
+use super::pending::{Way, asks_for_topology, is_subscription, words_in};
 use super::switch_watch::SwitchWatch;
 use super::{InternalRequest, ReadFor, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::adopt::{
@@ -316,13 +316,18 @@ impl UpstreamRelay {
             let is_whole = prepare_script_command(unseen, head, &session.service.scripts);
             return (!is_whole && unseen.len() <= limits.request_bytes).then_some(RelayStep::ReadMore);
         }
+        if asks_for_topology(head)
+            && let Some(step) = self.refuse_topology(adopt, session, head)
+        {
+            return Some(step);
+        }
         if (head.word(0), head.words) == (b"multi", 1)
             && !adopt.pending_patterns().is_empty()
             && let Some(step) = self.watch_before_multi(adopt, unseen, session)
         {
             return Some(step);
         }
-        let is_awaited = (shows_client_kind(head) || (head.word(0), head.words) == (b"client", 3))
+        let is_awaited = (is_subscription(head) || (head.word(0), head.words) == (b"client", 3))
             && !adopt.pending_patterns().is_empty();
         if is_awaited && unseen.len() <= limits.request_bytes && words_in(unseen).is_none() {
             return Some(RelayStep::ReadMore);
@@ -361,6 +366,22 @@ impl UpstreamRelay {
                 _ => self.refuse_unread(session, head, CommandError::AdoptedKeysUnseen(limits.request_bytes)),
             }),
         }
+    }
+
+    /// Keeps a cluster client from finding the nodes once locks live on the primaries, since it would lock past the proxy.
+    /// A standalone upstream would answer with an error too, so its mode need not be known.
+    fn refuse_topology(&mut self, adopt: &Adopt, session: &SessionView<'_>, head: &Head) -> Option<RelayStep> {
+        let is_all_on_upstream =
+            adopt.patterns().is_empty() && session.service.switches.are_unset(adopt.pending_patterns());
+        if is_all_on_upstream || self.mode.state() == ConnectionState::Closing {
+            return None;
+        }
+
+        if !self.can_accept_local(session) {
+            self.arm_reply_deadline();
+            return Some(RelayStep::Wait);
+        }
+        Some(self.refuse_unread(session, head, CommandError::AdoptedTopology))
     }
 
     /// Whether an `EVALSHA` must wait for its script. Behind a balancer, the client may have loaded it through another proxy.

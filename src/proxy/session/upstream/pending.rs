@@ -622,21 +622,25 @@ fn judge_transaction(commands: Vec<LockCode>, service: &Service) {
 
 /// Notes a client that waits for keyspace events, or that is about to connect to a cluster's nodes.
 fn note_client_kind(head: &Head, input: &[u8], service: &Service) {
-    if !shows_client_kind(head) {
+    if asks_for_topology(head) {
+        service.switches.note_all(|_, refusals| refusals.note(Cause::Cluster));
+    }
+    if !is_subscription(head) {
         return;
     }
 
     for word in words_in(input).iter().flatten().skip(1).filter(|word| word.len() <= service.limits.key_bytes) {
-        if head.word(0) != b"cluster" {
-            service.switches.note_all(|pattern, refusals| refusals.note_subscription(word, pattern));
-        } else if matches!(&word.to_ascii_lowercase()[..], b"slots" | b"shards" | b"nodes") {
-            service.switches.note_all(|_, refusals| refusals.note(Cause::Cluster));
-        }
+        service.switches.note_all(|pattern, refusals| refusals.note_subscription(word, pattern));
     }
 }
 
-pub(super) fn shows_client_kind(head: &Head) -> bool {
-    matches!(head.word(0), b"subscribe" | b"psubscribe" | b"cluster")
+pub(super) fn is_subscription(head: &Head) -> bool {
+    matches!(head.word(0), b"subscribe" | b"psubscribe")
+}
+
+/// Whether the reply would tell a cluster client where the nodes are.
+pub(super) fn asks_for_topology(head: &Head) -> bool {
+    head.word(0) == b"cluster" && matches!(head.word(1), b"slots" | b"shards" | b"nodes")
 }
 
 /// Returns the keys that match a pattern, and whether `input` ends before the request's last key.

@@ -105,6 +105,9 @@ async fn cluster_clients_prevent_the_switch() {
         run(&proxy, commands).await;
         assert!(adopt(&proxy, "switch lock:* --yes", 1).await.contains("--accept cluster"));
     }
+
+    adopt(&proxy, "switch lock:* --yes --accept cluster", 0).await;
+    assert!(proxy.command(&["CLUSTER", "SLOTS"]).await.is_error_with("ERR This instance has cluster support disabled"));
 }
 
 #[tokio::test]

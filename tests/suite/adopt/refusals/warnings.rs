@@ -89,7 +89,7 @@ async fn an_upstream_in_cluster_mode_is_reported_once() {
         if let Some(password) = password {
             assert_eq!(client.call(&["AUTH", password]).await, Value::ok());
             for _ in 0..2 {
-                assert_eq!(client.call(&["CLUSTER", "SLOTS"]).await == Value::Array(Vec::new()), is_cluster);
+                assert_eq!(client.call(&["CLUSTER", "KEYSLOT", ""]).await == Value::Integer(0), is_cluster);
             }
         }
         let info = client.call(&["INFO", "redlock"]).await.text();
