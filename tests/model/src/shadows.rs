@@ -86,7 +86,7 @@ pub enum Way {
     Previous,
 }
 
-/// A client of the lock. It relies on the lock for [`TTL`] from its request, and releases it in time or never.
+/// A client of the lock. It relies on the lock for one ttl from its request, and releases it in time or never.
 #[derive(Debug, Clone, Copy)]
 pub struct Client {
     /// The pattern is adopted in database 0.
