@@ -518,20 +518,20 @@ impl<'a> Execution<'a> {
         if self.hold_back(state).await? {
             return Ok(None);
         }
-        let on_grant = self.evaluate_grant(state);
+        let mut on_grant = self.evaluate_grant(state);
         if let Ok(Some(evaluated)) = &on_grant
             && self.is_renewing_take(evaluated)
             && let Some(tried) = Box::pin(self.try_without_ballot(evaluated, state, read)).await
         {
             return tried;
         }
+        if let Ok(Some(evaluated)) = &mut on_grant {
+            self.keep_later_expiry(state, &mut evaluated.change).await;
+        }
 
         let (proposal, evaluated) = match on_grant {
             Ok(Some(evaluated)) => match self.proposal_for(&evaluated.change, state)? {
                 Some(_) if !self.is_meant_for(state.latest(), &evaluated.change).await => {
-                    return self.precede(state.latest());
-                }
-                Some(_) if self.shortens_later_write(state, &evaluated.change).await => {
                     return self.precede(state.latest());
                 }
                 Some(proposal) => (proposal, Some(evaluated)),

@@ -252,10 +252,37 @@ async fn a_delayed_renewal_shortens_no_later_grant_or_renewal() {
     stage.proxy.resume();
 
     let replies = join_all(clients.iter_mut().map(ByteClient::read_reply)).await;
-    assert_eq!(replies[2], Value::Integer(1));
+    assert_eq!(replies, [1; 3].map(Value::Integer));
     for (key, is_shortened) in [(&regranted, false), (&renewed, false), (&untouched, true)] {
         let left_ms = stage.other.command(&["PTTL", key]).await.integer();
         assert_eq!(left_ms < 10_000, is_shortened, "{left_ms} ms after {replies:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_renewal_behind_a_blocked_command_shortens_no_later_one() {
+    const SHORTEN: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], 5000)";
+    let stage = Stage::start().await;
+    for renewing in [Some(&stage.proxy), Some(&stage.other), None] {
+        let keys = [stage.taken(&stage.proxy).await, stage.taken(&stage.proxy).await];
+        let mut client = stage.send(&["BLPOP", "go", "0"]).await;
+        client.send(&["EVAL", SHORTEN, "1", &keys[0], "me"]).await;
+        client.send(&["PEXPIRE", &keys[1], "5000"]).await;
+        assert!(client.is_quiet_for(STALL).await);
+
+        if let Some(proxy) = renewing {
+            for key in &keys {
+                assert_eq!(proxy.command(&["PEXPIRE", key, "50000"]).await, Value::Integer(1));
+            }
+        }
+        stage.other.command(&["LPUSH", "go", "now"]).await;
+        client.read_reply().await;
+
+        for key in &keys {
+            assert_eq!(client.read_reply().await, Value::Integer(1));
+            let left_ms = stage.other.command(&["PTTL", key]).await.integer();
+            assert_eq!(left_ms > 10_000, renewing.is_some(), "{left_ms} ms");
+        }
     }
 }
 

@@ -99,9 +99,13 @@ impl Coordinator {
 
         // This proxy has written nothing during its stall.
         let cutoff = if is_abandoned { arrived } else { read_at };
-        let precedes = |last: &LastWrite| last.grant_time.latest() <= cutoff || ptr::eq(last.client.as_ptr(), client);
-        let last_write = self.adopted.last_writes.find(&code.resource, began);
-        let last_write = last_write.filter(|last| !last.is_outdated && precedes(last));
+        let precedes = |(last, written): &(LastWrite, Moment)| {
+            // A delayed command must not take a later renewal for its own predecessor.
+            let time = if precedence.is_prompt(began) { last.grant_time.latest() } else { *written };
+            !last.is_outdated && (time <= cutoff || ptr::eq(last.client.as_ptr(), client))
+        };
+        let last_write = self.adopted.last_writes.find_dated(&code.resource, began);
+        let last_write = last_write.filter(precedes).map(|(last, _)| last);
         if let Some(last) = &last_write {
             precedence.note_older(last.record.clone());
         }
@@ -320,29 +324,25 @@ impl Execution<'_> {
         is_older
     }
 
-    /// Whether `change` would cut short a ttl that may have been set after the command arrived. Its client may have given
-    /// up on it, and then asked another proxy for a longer ttl with the same value.
-    pub(super) async fn shortens_later_write(&mut self, state: &GrantState, change: &KeyChange) -> bool {
+    /// Raises the ttl of `change` if it would cut short one that may have been set after the command arrived. Its client
+    /// may have given up on it, and then asked for a longer ttl with the same value.
+    pub(super) async fn keep_later_expiry(&mut self, state: &GrantState, change: &mut KeyChange) {
+        let (KeyChange::Renew(asked_ms) | KeyChange::Overwrite(_, Some(asked_ms))) = change else { return };
         let coordinator = self.coordinator;
-        let record = state.latest();
-        let (KeyChange::Renew(asked_ms) | KeyChange::Overwrite(_, Some(asked_ms))) = change else { return false };
-        let shortens = *asked_ms < coordinator.shown_ms(state);
-        if !shortens || !self.patience.was_delayed() || self.patience.precedence.knows_version(record) {
-            return false;
-        }
-        if self.client.has_left() {
-            return true;
+        let left_ms = coordinator.shown_ms(state).min(coordinator.longest_adopted(self.max_ttl));
+        let may_shorten_later = *asked_ms < left_ms
+            && self.patience.was_delayed()
+            && !self.patience.precedence.knows_version(state.latest());
+        if !may_shorten_later {
+            return;
         }
 
         self.guard = None;
-        let lock = (&self.code.resource, record);
-        let asked =
-            coordinator.is_older(lock, Subject::Version, &self.patience.precedence, coordinator.contention_time());
-        let is_older = Box::pin(asked).await == Some(true);
-        if is_older {
-            self.patience.precedence.note_older(record.clone());
+        let lock = (&self.code.resource, state.latest());
+        let asked = coordinator.is_older(lock, Subject::Version, &self.patience.precedence, coordinator.prompt_time());
+        if self.client.has_left() || Box::pin(asked).await != Some(true) {
+            *asked_ms = left_ms;
         }
-        !is_older
     }
 
     /// Asks for the age of the version and, if that is a renewal's and leaves a doubt, for that of the grant.
