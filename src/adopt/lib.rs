@@ -389,16 +389,26 @@ impl LockCode {
 
     /// Whether `word` is `1` or a string literal of a script, and so carries no data.
     fn is_constant(&self, word: &Bytes) -> bool {
-        word == "1"
-            || self.instructions.iter().any(|instruction| match instruction {
-                Instruction::Script(lua, _) => lua.literals().any(|literal| literal == word),
-                Instruction::Command(_) | Instruction::UnknownScript => false,
-            })
+        word == "1" || self.literals().any(|literal| literal == word)
     }
 
-    /// Whether the code would take the lock if it were free.
-    pub fn may_take(&self) -> bool {
-        self.evaluate(None, Some(0)).is_ok_and(|on_free| on_free.change != KeyChange::Nothing)
+    /// Returns the strings in the scripts' texts.
+    fn literals(&self) -> impl Iterator<Item = &Bytes> {
+        let scripts = self.instructions.iter().filter_map(|instruction| match instruction {
+            Instruction::Script(lua, _) => Some(lua),
+            Instruction::Command(_) | Instruction::UnknownScript => None,
+        });
+        scripts.flat_map(|lua| lua.literals())
+    }
+
+    /// Whether the code may give the lock a new holder: if it is free, another's, or has a value that the code names.
+    pub fn may_take(&self, now_ms: Option<u64>) -> bool {
+        let named = self.literals().take(VALUE_CANDIDATES).map(|value| Some(HeldKey::by_value(value.clone(), 0)));
+        self.trial_states().chain(named).any(|held| {
+            self.evaluate(held.as_ref(), now_ms.or(Some(0))).is_ok_and(|evaluated| {
+                evaluated.replaces_holder || (held.is_none() && evaluated.change != KeyChange::Nothing)
+            })
+        })
     }
 
     fn run(&self, key: &mut OneKey<'_>) -> Result<Vec<Reply>, CommandError> {

@@ -92,11 +92,7 @@ impl LockCode {
 
     /// Returns the databases that the code selects in those states.
     pub(crate) fn selected_databases(&self) -> BTreeSet<i64> {
-        let may_select = self.instructions.iter().any(|instruction| match instruction {
-            Instruction::Script(lua, _) => lua.literals().any(|name| name.eq_ignore_ascii_case(b"select")),
-            Instruction::Command(_) | Instruction::UnknownScript => false,
-        });
-        if !may_select {
+        if !self.literals().any(|name| name.eq_ignore_ascii_case(b"select")) {
             return BTreeSet::new();
         }
 

@@ -150,7 +150,7 @@ pub enum CommandError {
     AdoptedHolder(String),
     /// A script on this adopted key writes data to other keys.
     #[error(
-        "ERR the script is not run on '{0}', which the proxy's setting `adopt` makes a lock over its primaries: its writes to other keys would not be atomic; save data with a separate command"
+        "ERR the script is not run on '{0}', which the proxy's setting `adopt` makes a lock over its primaries: its writes to other keys would not be atomic; trim a list that wakes waiters to one element, and save data with a separate command"
     )]
     AdoptedData(String),
     /// Lock code would break a rule of hash locks. Contains the key and the rule.

@@ -30,6 +30,7 @@ const SCENARIOS: &[&str] = &[
     "INCR D; MULTI; SET K me NX EX 50; SET L me NX EX 50; EXEC; MULTI; INCR D; EXEC; MULTI; SET K you NX EX 50; EXEC",
     "SET K me NX EX 50; MULTI; DEL K; INCR D; DISCARD; MULTI; EXEC; MULTI; DEL K; INCR; EXEC; GET K",
     "SET K me NX EX 50; WATCH D; other INCR D; MULTI; INCR D; DEL K; EXEC; GET K; WATCH K; MULTI; DEL K; EXEC",
+    "WATCH D; UNWATCH; MULTI; SET K me NX EX 50; EXEC; WATCH D; MULTI; EXPIRE K 40; EXEC; MULTI; SET L me NX EX 50; EXEC",
     "SET K me NX EX 50; DEL L K K; SET K me NX EX 50; SET L me NX EX 50; UNLINK K L; GET K; GET L; DEL K L; DEL K K",
     "SET K me NX EX 50; SET L me NX EX 50; MULTI; INCR D; DEL K L; GET L; DEL L K; EXEC; GET K",
     "SET K me NX EX 50; WATCH K; DEL L K; MULTI; SETEX K 50 me; EXEC; GET K",
@@ -115,6 +116,31 @@ async fn unsupported_transactions_are_not_partly_run() {
         assert!(end.is_null() || end.is_error_with("E"), "{scenario}: {replies:?}");
         assert_eq!((holder, data), (&Value::bulk("me"), &Value::Integer(0)), "{scenario}");
     }
+}
+
+#[tokio::test]
+async fn a_transaction_cannot_take_a_lock_over_or_take_it_behind_a_watch_of_data() {
+    const IF_IDLE: &str =
+        "if redis.call('get', KEYS[1]) == 'idle' then return redis.call('set', KEYS[1], 'me', 'EX', 50) end";
+    const AFTER_2001: &str = "if tonumber(redis.call('time')[1]) > 1000000000 then return redis.call('set', KEYS[1], 'me', 'NX', 'EX', 50) end";
+    let (front, idle, free) = (Front::start(Kind::any()).await, lock(), lock());
+    take(&front.proxy, &idle, "idle").await;
+
+    let transactions: [[&[&str]; 3]; 4] = [
+        [&["WATCH", "data"], &["MULTI"], &["SET", &free, "me", "NX", "EX", "50"]],
+        [&["MULTI"], &["GET", "data"], &["EVAL", AFTER_2001, "1", &free]],
+        [&["MULTI"], &["GET", "data"], &["SET", &idle, "me", "XX", "EX", "50"]],
+        [&["MULTI"], &["GET", "data"], &["EVAL", IF_IDLE, "1", &idle]],
+    ];
+    let mut client = front.proxy.connect().await;
+    for commands in transactions {
+        for command in commands {
+            assert!(!client.call(command).await.is_error(), "{command:?}");
+        }
+        assert!(client.call(&["EXEC"]).await.is_error_with("EXECABORT"), "{commands:?}");
+    }
+    assert!(client.call(&["GET", &free]).await.is_null());
+    assert_eq!(client.call(&["GET", &idle]).await, Value::bulk("idle"));
 }
 
 /// Its other commands would run before the lock is taken, and could miss the previous holder's writes.

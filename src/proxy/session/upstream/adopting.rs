@@ -37,10 +37,10 @@ use crate::session::mode::ConnectionState;
 
 pub(super) const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";
 
-const TAKEN_ALONE: &str = "a transaction that takes it can have no commands on other keys";
+const TAKEN_ALONE: &str = "a transaction that takes it can have no other commands, and watch no other key";
 
 const ABORTED_TAKE: &str = "EXECABORT Transaction discarded because it takes a lock that the proxy's setting `adopt` \
-    keeps apart from other keys. Take the lock first, with a separate command";
+    keeps apart from other commands. Take the lock first, with a separate command";
 
 /// Whether the other proxies have been asked for the script of the client's next request.
 pub(super) enum ScriptLookup {
@@ -287,8 +287,11 @@ impl UpstreamRelay {
 
         let service = session.service;
         let adopt = service.adopt.as_ref()?;
-        let transaction = self.transaction.as_ref().filter(|_| !self.has_relayed_only_multi)?;
-        let takes = transaction.codes.iter().chain(&transaction.guarded).filter(|code| code.may_take());
+        // The upstream checks a WATCH before the lock is taken, too.
+        let watches_data = self.client_state.is_watching() && self.watched_pending().is_none();
+        let transaction = self.transaction.as_ref().filter(|_| watches_data || !self.has_relayed_only_multi)?;
+        let now_ms = service.coordinator.wall_clock_ms();
+        let takes = transaction.codes.iter().chain(&transaction.guarded).filter(|code| code.may_take(now_ms));
         for code in takes {
             let key = code.resource.as_bytes();
             let error = transaction_error(code, TAKEN_ALONE);
