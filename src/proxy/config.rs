@@ -295,6 +295,9 @@ pub enum UpstreamDown {
     Error,
     /// Like `Error`, but the proxy answers `PING`, so that clients which check their connections with it keep them.
     Ping,
+    /// Like `Ping`, and the commands that a hung upstream has left unanswered fail, so that they hold back no renewal.
+    /// A release may then overtake a write, so this is never the default.
+    PingAndAbandon,
 }
 
 /// `upstream_sharing`: whether different clients' stateless, non-blocking commands are multiplexed over shared upstream

@@ -268,10 +268,11 @@ keys! {
     UPSTREAM_DOWN: Choice<Option<UpstreamDown>, 4> = "upstream_down", "",
         Choice {
             words: &["auto", "close", "error", "ping"],
-            meanings: [None, Some(UpstreamDown::Close), Some(UpstreamDown::Error), Some(UpstreamDown::Ping)],
+            meanings: [None, Some(UpstreamDown::Close), Some(UpstreamDown::Error), Some(UpstreamDown::PingAndAbandon)],
         },
         "While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` \
-         does too, but answers PING. `auto` is `ping` with `adopt`, and otherwise `close`.";
+         does too, but answers PING. `auto` is `close` without `adopt`. With it, `auto` is like `ping`, but never gives up \
+         on a command that was sent.";
     UPSTREAM_CONNECT_TIMEOUT_MS: Integer = "upstream_connect_timeout_ms", "milliseconds",
         Integer::within(limits::UPSTREAM_CONNECT_TIMEOUT_MS, limits::UPSTREAM_CONNECT_TIMEOUT_MS_DEFAULT),
         "Timeout for connecting to the upstream. Replies have none.";

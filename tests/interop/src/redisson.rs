@@ -84,7 +84,7 @@ impl Servers {
         let primaries = Fleet::start(Kind::any(), 3).await;
         let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
         let options = stage::options(&primaries, &upstream.address());
-        let options = options.set_all(&[("adopt", "lock:*"), ("adopt_overwrite", "false")]);
+        let options = options.set_all(&[("adopt", "lock:*"), ("adopt_overwrite", "false"), ("upstream_down", "auto")]);
         let options = options.set("adopt_pending", "moving:*");
         let proxies =
             [Proxy::start(stage::binary(), options.clone()).await, Proxy::start(stage::binary(), options).await];

@@ -5,7 +5,7 @@ use std::time::Duration;
 use support::{Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, shared};
 use tokio::process::Command;
 
-use super::{adopting, lock};
+use super::{RELEASE, adopting, lock};
 use crate::common::{PROXY, start};
 
 async fn options(upstream: &Server) -> ProxyOptions {
@@ -35,7 +35,7 @@ async fn a_database_can_be_selected_without_the_upstream() {
 async fn a_hung_upstream_holds_back_no_renewal_and_a_stalled_one_fails_no_command() {
     let check = async |sharing: bool| {
         let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
-        let proxy = start(options(&upstream).await.set("upstream_sharing", sharing)).await;
+        let proxy = start(options(&upstream).await.set("upstream_sharing", sharing).set("upstream_down", "ping")).await;
         let (mut holder, mut bystander, key) = (proxy.connect().await, proxy.connect().await, lock());
         for command in [&["SELECT", "3"][..], &["SET", "data", "1"], &["SET", &key, "me", "NX", "PX", "50000"]] {
             assert_eq!(holder.call(command).await, Value::ok());
@@ -66,6 +66,27 @@ async fn a_hung_upstream_holds_back_no_renewal_and_a_stalled_one_fails_no_comman
             .await;
     };
     tokio::join!(check(false), check(true));
+}
+
+/// Otherwise the write could arrive after those of the next holder.
+#[tokio::test]
+async fn by_default_no_release_overtakes_a_write_to_a_hung_upstream() {
+    let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let (proxy, key) = (start(options(&upstream).await).await, lock());
+    let abandoning = start(options(&upstream).await.set("upstream_down", "ping")).await;
+    let mut holder = proxy.connect().await;
+    assert_eq!(holder.call(&["SET", &key, "me", "NX", "PX", "50000"]).await, Value::ok());
+    assert!(holder.call(&["GET", "data"]).await.is_null());
+
+    upstream.pause();
+    holder.send(&["SET", "data", "1"]).await;
+    holder.send(&["EVAL", RELEASE, "1", &key, "me"]).await;
+    abandoning.wait_for_log("the upstream hangs").await;
+    assert!(holder.is_quiet_for(Duration::from_secs(3)).await);
+    assert_eq!(proxy.command(&["PEXPIRE", &key, "50000"]).await, Value::Integer(1));
+
+    upstream.resume();
+    assert_eq!([holder.read_reply().await, holder.read_reply().await], [Value::ok(), Value::Integer(1)]);
 }
 
 #[tokio::test]
