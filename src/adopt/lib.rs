@@ -57,6 +57,9 @@ const SHOWN_BYTES: usize = 128;
 /// Maximum number of arguments that are tried as the value of a lock.
 const VALUE_CANDIDATES: usize = 16;
 
+const TAKEN_AFTER_DATA: &str =
+    "a transaction with other commands cannot give it a new holder; those have run, so take it with a separate command";
+
 /// The commands that run a script.
 const SCRIPTING: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 
@@ -267,6 +270,9 @@ pub struct LockCode {
     pub watch: Option<Arc<LockWatch>>,
     /// Whether the code is refused if it would replace the holder's value with another.
     pub protects_holder: bool,
+    /// Whether its transaction's other commands have run before it. They may have missed the previous holder's writes, so
+    /// the code is refused if it would give the lock a new holder.
+    pub follows_data: bool,
     /// When the request, or its transaction's `EXEC`, reached the proxy. Under backpressure it is a lower bound. `None`
     /// for the proxy's own code.
     pub arrived: Option<Moment>,
@@ -293,7 +299,16 @@ impl fmt::Debug for LockCode {
 
 impl LockCode {
     fn new(name: &'static str, resource: Resource, instructions: Vec<Instruction>) -> Self {
-        Self { name, resource, instructions, watch: None, protects_holder: false, arrived: None, dequeued: None }
+        Self {
+            name,
+            resource,
+            instructions,
+            watch: None,
+            protects_holder: false,
+            follows_data: false,
+            arrived: None,
+            dequeued: None,
+        }
     }
 
     /// Creates an empty transaction on a watched lock. It runs only if the lock has not changed since WATCH.
@@ -364,6 +379,9 @@ impl LockCode {
         }
 
         let mut evaluated = key.finish(replies)?;
+        if self.follows_data && (evaluated.replaces_holder || matches!(evaluated.change, KeyChange::Take(..))) {
+            return Err(CommandError::AdoptedTransaction(shown(self.resource.as_bytes()), TAKEN_AFTER_DATA));
+        }
         // A waiter sleeps for the ttl that it is told, unless a release is published. `RBREAK`, `RUNLOCK` and a release
         // with an unknown outcome publish nothing.
         if let ([Reply::Integer(left_ms)], Some(held)) = (&mut evaluated.replies[..], held)
@@ -401,14 +419,15 @@ impl LockCode {
         scripts.flat_map(|lua| lua.literals())
     }
 
-    /// Whether the code may give the lock a new holder: if it is free, another's, or has a value that the code names.
-    pub fn may_take(&self, now_ms: Option<u64>) -> bool {
-        let named = self.literals().take(VALUE_CANDIDATES).map(|value| Some(HeldKey::by_value(value.clone(), 0)));
-        self.trial_states().chain(named).any(|held| {
-            self.evaluate(held.as_ref(), now_ms.or(Some(0))).is_ok_and(|evaluated| {
-                evaluated.replaces_holder || (held.is_none() && evaluated.change != KeyChange::Nothing)
-            })
-        })
+    /// Whether the code is meant to take the lock. A renewal of the caller's own lock is not, even if it would take a
+    /// free one again.
+    pub fn is_take(&self, now_ms: Option<u64>) -> bool {
+        let change = |held: Option<HeldKey>| self.evaluate(held.as_ref(), now_ms.or(Some(0))).ok().map(|it| it.change);
+        let mut changes = self.trial_states().map(change);
+
+        let takes_free = changes.next().flatten().is_some_and(|on_free| on_free != KeyChange::Nothing);
+        let spares_others = changes.next().flatten() == Some(KeyChange::Nothing);
+        takes_free && !(spares_others && changes.any(|on_own| matches!(on_own, Some(KeyChange::Renew(_)))))
     }
 
     fn run(&self, key: &mut OneKey<'_>) -> Result<Vec<Reply>, CommandError> {

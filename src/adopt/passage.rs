@@ -84,7 +84,7 @@ impl LockCode {
         Some(call.digest)
     }
 
-    /// Returns states that lead through the usual branches: the lock is free, another's, or held by one of the arguments.
+    /// Returns states that lead through the usual branches: first the lock is free, then another's, and then held by one of the arguments.
     pub fn trial_states(&self) -> impl Iterator<Item = Option<HeldKey>> {
         let holders = [&b"\0another holder"[..]].into_iter().chain(self.arguments());
         [None].into_iter().chain(holders.map(|value| Some(HeldKey::by_value(Bytes::copy_from_slice(value), 0))))

@@ -119,28 +119,40 @@ async fn unsupported_transactions_are_not_partly_run() {
 }
 
 #[tokio::test]
-async fn a_transaction_cannot_take_a_lock_over_or_take_it_behind_a_watch_of_data() {
-    const IF_IDLE: &str =
-        "if redis.call('get', KEYS[1]) == 'idle' then return redis.call('set', KEYS[1], 'me', 'EX', 50) end";
-    const AFTER_2001: &str = "if tonumber(redis.call('time')[1]) > 1000000000 then return redis.call('set', KEYS[1], 'me', 'NX', 'EX', 50) end";
-    let (front, idle, free) = (Front::start(Kind::any()).await, lock(), lock());
-    take(&front.proxy, &idle, "idle").await;
-
-    let transactions: [[&[&str]; 3]; 4] = [
-        [&["WATCH", "data"], &["MULTI"], &["SET", &free, "me", "NX", "EX", "50"]],
-        [&["MULTI"], &["GET", "data"], &["EVAL", AFTER_2001, "1", &free]],
-        [&["MULTI"], &["GET", "data"], &["SET", &idle, "me", "XX", "EX", "50"]],
-        [&["MULTI"], &["GET", "data"], &["EVAL", IF_IDLE, "1", &idle]],
-    ];
+async fn no_kind_of_transaction_with_data_gives_a_lock_a_new_holder() {
+    const HAND_OVER: &str = "if redis.call('get', KEYS[1]) == 'for:' .. ARGV[1] then \
+        return redis.call('set', KEYS[1], ARGV[1], 'EX', 50) end";
+    const AFTER_2001: &str = "if tonumber(redis.call('time')[1]) > 1000000000 then \
+        return redis.call('set', KEYS[1], 'me', 'NX', 'EX', 50) end";
+    const TAKE_OR_RENEW: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
+        return redis.call('expire', KEYS[1], 50) end return redis.call('set', KEYS[1], ARGV[1], 'NX', 'EX', 50)";
+    let (front, held, free) = (Front::start(Kind::any()).await, lock(), lock());
+    take(&front.proxy, &held, "for:me").await;
     let mut client = front.proxy.connect().await;
-    for commands in transactions {
+    let mut execute = async |commands: [&[&str]; 3]| {
         for command in commands {
             assert!(!client.call(command).await.is_error(), "{command:?}");
         }
-        assert!(client.call(&["EXEC"]).await.is_error_with("EXECABORT"), "{commands:?}");
+        client.call(&["EXEC"]).await
+    };
+
+    let behind_watch = execute([&["WATCH", "data"], &["MULTI"], &["SET", &free, "me", "NX", "EX", "50"]]).await;
+    let timed = execute([&["MULTI"], &["GET", "data"], &["EVAL", AFTER_2001, "1", &free]]).await;
+    assert!(behind_watch.is_error_with("EXECABORT") && timed.is_error_with("EXECABORT"), "{behind_watch:?} {timed:?}");
+
+    let commands: [(&[&str], bool); 5] = [
+        (&["SET", &held, "me", "XX", "EX", "50"], true),
+        (&["EVAL", HAND_OVER, "1", &held, "me"], true),
+        (&["EVAL", TAKE_OR_RENEW, "1", &free, "me"], true),
+        (&["EVAL", TAKE_OR_RENEW, "1", &held, "for:me"], false),
+        (&["SET", &held, "for:me", "XX", "EX", "50"], false),
+    ];
+    for (command, is_refused) in commands {
+        let replies = execute([&["MULTI"], &["GET", "data"], command]).await;
+        assert_eq!(replies.items()[1].is_error(), is_refused, "{command:?}: {replies:?}");
     }
-    assert!(client.call(&["GET", &free]).await.is_null());
-    assert_eq!(client.call(&["GET", &idle]).await, Value::bulk("idle"));
+    assert!(front.proxy.command(&["GET", &free]).await.is_null());
+    assert_eq!(front.proxy.command(&["GET", &held]).await, Value::bulk("for:me"));
 }
 
 /// Its other commands would run before the lock is taken, and could miss the previous holder's writes.

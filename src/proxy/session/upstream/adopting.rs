@@ -279,8 +279,9 @@ impl UpstreamRelay {
         Some(self.begin_reading(ReadFor::Adopted))
     }
 
-    /// Returns the error for the `EXEC` of a relayed transaction with lock commands, if it must not run.
-    fn check_exec(&self, session: &SessionView<'_>) -> Option<&'static str> {
+    /// Returns the error for the `EXEC` of a relayed transaction with lock commands, if it must not run. Otherwise keeps its
+    /// code from taking a lock after other commands.
+    fn check_exec(&mut self, session: &SessionView<'_>) -> Option<&'static str> {
         if !self.mode.is_plain_transaction() {
             return Some(ABORTED);
         }
@@ -289,10 +290,14 @@ impl UpstreamRelay {
         let adopt = service.adopt.as_ref()?;
         // The upstream checks a WATCH before the lock is taken, too.
         let watches_data = self.client_state.is_watching() && self.watched_pending().is_none();
-        let transaction = self.transaction.as_ref().filter(|_| watches_data || !self.has_relayed_only_multi)?;
-        let now_ms = service.coordinator.wall_clock_ms();
-        let takes = transaction.codes.iter().chain(&transaction.guarded).filter(|code| code.may_take(now_ms));
-        for code in takes {
+        let transaction = self.transaction.as_mut().filter(|_| watches_data || !self.has_relayed_only_multi)?;
+        for code in transaction.codes.iter_mut().chain(&mut transaction.guarded) {
+            let is_take = code.is_take(service.coordinator.wall_clock_ms());
+            code.follows_data = !is_take;
+            if !is_take {
+                continue;
+            }
+
             let key = code.resource.as_bytes();
             let error = transaction_error(code, TAKEN_ALONE);
             if !adopt.is_pending(key) || service.switches.is_switched(key) {
