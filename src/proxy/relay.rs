@@ -144,8 +144,7 @@ impl Upstreams {
             reply_nesting: config.limits.reply_nesting,
             health: UpstreamHealth::default(),
             needs_own_password: config.answers_auth().into(),
-            hang_check: (config.adopt.is_some() && config.upstream_down == UpstreamDown::PingAndAbandon)
-                .then(HangCheck::default),
+            hang_check: (config.adopt.is_some() && config.upstream_down.answers_ping()).then(HangCheck::default),
             relays_holders_passwords: (config.adopt.is_some() && !config.answers_auth()).into(),
             own_addresses: OnceLock::new(),
             sentinel_failures: FailureLog::default(),

@@ -1,7 +1,7 @@
 //! Detects an upstream that keeps its connections open but answers nothing.
 //!
 //! Replies are sent in order, so a command that waits for such a server also holds back the renewals behind it. With
-//! adopted locks and `upstream_down: ping`, it therefore counts as unreachable.
+//! adopted locks, and unless `upstream_down` is `close` or `error`, it therefore counts as unreachable.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -68,25 +68,29 @@ async fn a_hung_upstream_holds_back_no_renewal_and_a_stalled_one_fails_no_comman
     tokio::join!(check(false), check(true));
 }
 
-/// Otherwise the write could arrive after those of the next holder.
+/// A write that a release has overtaken could arrive after those of the next holder.
 #[tokio::test]
-async fn by_default_no_release_overtakes_a_write_to_a_hung_upstream() {
+async fn by_default_only_data_commands_wait_for_a_hung_upstream() {
     let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let (proxy, key) = (start(options(&upstream).await).await, lock());
-    let abandoning = start(options(&upstream).await.set("upstream_down", "ping")).await;
-    let mut holder = proxy.connect().await;
-    assert_eq!(holder.call(&["SET", &key, "me", "NX", "PX", "50000"]).await, Value::ok());
-    assert!(holder.call(&["GET", "data"]).await.is_null());
+    let (mut writer, mut pinger) = (proxy.connect().await, proxy.connect().await);
+    for client in [&mut writer, &mut pinger] {
+        assert_eq!(client.call(&["SET", &key, "me", "PX", "50000"]).await, Value::ok());
+        assert_eq!(client.call(&["SET", "data", "0"]).await, Value::ok());
+    }
 
     upstream.pause();
-    holder.send(&["SET", "data", "1"]).await;
-    holder.send(&["EVAL", RELEASE, "1", &key, "me"]).await;
-    abandoning.wait_for_log("the upstream hangs").await;
-    assert!(holder.is_quiet_for(Duration::from_secs(3)).await);
-    assert_eq!(proxy.command(&["PEXPIRE", &key, "50000"]).await, Value::Integer(1));
+    for command in [&["SET", "data", "1"][..], &["PING"], &["EVAL", RELEASE, "1", &key, "me"]] {
+        writer.send(command).await;
+    }
+    assert!(pinger.call(&["PING"]).await.is_error_with("UPSTREAMDOWN"));
+    assert!(writer.is_quiet_for(Duration::from_secs(1)).await);
+    assert_eq!(pinger.call(&["PEXPIRE", &key, "50000"]).await, Value::Integer(1));
 
     upstream.resume();
-    assert_eq!([holder.read_reply().await, holder.read_reply().await], [Value::ok(), Value::Integer(1)]);
+    for expected in [Value::ok(), Value::simple("PONG"), Value::Integer(1)] {
+        assert_eq!(writer.read_reply().await, expected);
+    }
 }
 
 #[tokio::test]

@@ -703,9 +703,7 @@ impl UpstreamRelay {
             }
             // `SELECT 0` is a no-op on a new connection, unless another database is configured.
             Topic::Select => head.words == 2 && head.word(1) == b"0" && self.upstreams.default_database() == 0,
-            _ if head.word(0) == b"ping" => {
-                matches!(self.upstreams.when_down(), UpstreamDown::Ping | UpstreamDown::PingAndAbandon)
-            }
+            _ if head.word(0) == b"ping" => self.upstreams.when_down().answers_ping(),
             _ => command.effect == Effect::Quit,
         }
     }

@@ -24,6 +24,7 @@ use super::{
     UpstreamRelay,
 };
 use crate::command::{LockCommand, printable};
+use crate::config::UpstreamDown;
 use crate::limits::{ABANDONED_COMMANDS, LINGERING_CLOSE, READ_AHEAD_BYTES, REASON_BYTES, UNBLOCK_RETRY};
 use crate::net::{Conversation, Transport, is_temporary};
 use crate::protocol::{Answer, Reply};
@@ -78,7 +79,16 @@ impl UpstreamRelay {
     /// authenticated is kept, since it is the only proof of the client's password.
     pub(super) fn minds_hang(&self) -> bool {
         let is_replaceable = || self.client_state.can_move(&self.mode) && !self.upstream_auth.authenticated;
-        self.uses_adopted && self.is_open() && (!self.is_settled() || is_replaceable())
+        let may_abandon = || self.upstreams.when_down() == UpstreamDown::PingAndAbandon || !self.awaits_write();
+        self.uses_adopted && self.is_open() && (!self.is_settled() || is_replaceable()) && may_abandon()
+    }
+
+    /// Whether a command that may write data is unanswered. If the client's release passed it, it could overwrite the
+    /// next holder's data.
+    pub(super) fn awaits_write(&self) -> bool {
+        (self.may_have_sent_write && self.mode.stateless_replies() != Some(0))
+            || matches!(self.gate, RequestGate::AwaitingReply(InternalRequest::Exec))
+            || self.is_wrapped_sent() == Some(true)
     }
 
     pub(super) fn must_abandon(&self) -> bool {
