@@ -6,7 +6,7 @@ use stateright::Property;
 
 use crate::Protocol;
 use crate::state::{Attempt, Link, Primary, Slot, Stage, State};
-use crate::world::{Bounds, LARGEST_CLOCK};
+use crate::world::Bounds;
 
 /// Safety property: at most one client is certain to hold the lock.
 pub const ONE_HOLDER: &str = "at most one certain holder";
@@ -70,7 +70,9 @@ impl Protocol {
             reachability_properties.push((EXTENDED, |_, state| state.attempts.iter().any(Attempt::is_extended)));
         }
         if clocks.is_some() {
-            reachability_properties.push((RAISED_AGAIN, |_, state| state.latest > Some(LARGEST_CLOCK)));
+            reachability_properties.push((RAISED_AGAIN, |model, state| {
+                state.latest > model.world.bounds.clocks.into_iter().flatten().max()
+            }));
         }
         if owner {
             reachability_properties.push((TAKEN_OVER, |model, state| model.has_taken_over(state)));

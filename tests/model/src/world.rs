@@ -18,7 +18,7 @@ const TICK_MS: u64 = 1_000;
 /// TTL by one tick.
 const DRIFT_PPM: u32 = 334_000;
 
-/// Maximum clock value that an attempt proposes as its first fencing number. Numbers chosen in retries are larger.
+/// Maximum clock value that an attempt proposes as its first fencing number.
 pub const LARGEST_CLOCK: u16 = 1_000;
 
 /// The limits of a model checker run: the size of the system, and which operations and faults occur.
