@@ -221,6 +221,7 @@ impl World {
             ),
             (free_permits > waiters, Excuse::SparePermits),
             (self.follows_stall(later, waiter, grant.started), Excuse::Stalled),
+            (waiter.is_troubled && waiter.client.ttl <= waiter.round_trip, Excuse::ShortTtl),
             (is_remote && (waiter.is_troubled || later.is_troubled), Excuse::ProxyInTrouble),
             (may_have_old_place, Excuse::ProxyInTrouble),
         ])

@@ -84,6 +84,8 @@ pub(crate) enum Excuse {
     SparePermits,
     /// The guarantees: if a lock stays free for 250 ms while its first waiters disconnect, a later one may pass the others.
     Stalled,
+    /// The protocol: a waiter whose ttl is below the round trip cannot be granted, and waits outside the queue.
+    ShortTtl,
     /// Limit 8.1: a proxy dies, stalls or loses its quorum.
     ProxyInTrouble,
     /// Limit 8.2: a proxy started less than a second ago.
