@@ -81,7 +81,8 @@ const ADOPTED: &[&str] = &[
     "SCRIPT LOAD return(1); EVALSHA_RO SHA 1 KEY",
     "WATCH KEY; UNWATCH",
     "WATCH KEY; MULTI; SET KEY v PX 60000; EXEC",
-    "MULTI; SET data v; SET KEY v NX PX 60000; EXEC",
+    "MULTI; SET KEY v NX PX 60000; EXEC",
+    "MULTI; SET data v; PEXPIRE KEY 60000; EXEC",
 ];
 
 /// Returns the 16 combinations of rights. Each is also a user's name, such as `has-lock-break`.
