@@ -65,7 +65,7 @@ upstream: null # an address, a mapping, a list of them, or a Sentinel service
 
 # While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` does
 # too, but answers PING. `auto` is `close` without `adopt`. With it, `auto` is like `ping`, but never gives up on a
-# data command that was sent.
+# command that was sent.
 upstream_down: auto # auto or close or error or ping
 
 # Timeout for connecting to the upstream. Replies have none.

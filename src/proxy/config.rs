@@ -295,7 +295,7 @@ pub enum UpstreamDown {
     Error,
     /// Like `Error`, but the proxy answers `PING`, so that clients which check their connections with it keep them.
     Ping,
-    /// Like `Ping`, and even the writes that a hung upstream has left unanswered fail, so that they hold back no renewal.
+    /// Like `Ping`, and the commands that a hung upstream has left unanswered fail, so that they hold back no renewal.
     /// A release may then overtake a write, so this is never the default.
     PingAndAbandon,
 }

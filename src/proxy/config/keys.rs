@@ -272,7 +272,7 @@ keys! {
         },
         "While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` \
          does too, but answers PING. `auto` is `close` without `adopt`. With it, `auto` is like `ping`, but never gives up \
-         on a data command that was sent.";
+         on a command that was sent.";
     UPSTREAM_CONNECT_TIMEOUT_MS: Integer = "upstream_connect_timeout_ms", "milliseconds",
         Integer::within(limits::UPSTREAM_CONNECT_TIMEOUT_MS, limits::UPSTREAM_CONNECT_TIMEOUT_MS_DEFAULT),
         "Timeout for connecting to the upstream. Replies have none.";

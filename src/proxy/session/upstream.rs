@@ -176,8 +176,8 @@ pub(super) struct UpstreamRelay {
     has_relayed_only_multi: bool,
     /// Whether the client has sent a command on an adopted lock.
     uses_adopted: bool,
-    /// Whether one of the client's unanswered commands, if there are any, may write data.
-    may_have_sent_write: bool,
+    /// Whether one of the client's unanswered commands, if there are any, is more than a bare `PING`.
+    has_sent_work: bool,
     /// The database of the client's last `SELECT`, even if that was refused in a pipeline or a transaction.
     selected: Option<u32>,
     /// The previous database, while the next reply is that of a `SELECT`.
@@ -240,7 +240,7 @@ impl UpstreamRelay {
             pending: None,
             has_relayed_only_multi: false,
             uses_adopted: false,
-            may_have_sent_write: false,
+            has_sent_work: false,
             last_request: LastRequest::Handshake,
             upstream_auth: UpstreamAuth::default(),
             background_requests: VecDeque::new(),

@@ -70,24 +70,28 @@ async fn a_hung_upstream_holds_back_no_renewal_and_a_stalled_one_fails_no_comman
 
 /// A write that a release has overtaken could arrive after those of the next holder.
 #[tokio::test]
-async fn by_default_only_data_commands_wait_for_a_hung_upstream() {
+async fn by_default_only_ping_is_answered_for_a_hung_upstream() {
     let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let (proxy, key) = (start(options(&upstream).await).await, lock());
-    let (mut writer, mut pinger) = (proxy.connect().await, proxy.connect().await);
-    for client in [&mut writer, &mut pinger] {
+    let (mut writer, mut pinger, mut watcher) = tokio::join!(proxy.connect(), proxy.connect(), proxy.connect());
+    for client in [&mut writer, &mut pinger, &mut watcher] {
         assert_eq!(client.call(&["SET", &key, "me", "PX", "50000"]).await, Value::ok());
         assert_eq!(client.call(&["SET", "data", "0"]).await, Value::ok());
     }
 
+    assert_eq!(watcher.call(&["WATCH", "data"]).await, Value::ok());
+
     upstream.pause();
+    watcher.send(&["PING"]).await;
     for command in [&["SET", "data", "1"][..], &["PING"], &["EVAL", RELEASE, "1", &key, "me"]] {
         writer.send(command).await;
     }
-    assert!(pinger.call(&["PING"]).await.is_error_with("UPSTREAMDOWN"));
+    assert_eq!(pinger.call(&["PING"]).await, Value::simple("PONG"));
     assert!(writer.is_quiet_for(Duration::from_secs(1)).await);
     assert_eq!(pinger.call(&["PEXPIRE", &key, "50000"]).await, Value::Integer(1));
 
     upstream.resume();
+    assert_eq!(watcher.read_reply().await, Value::simple("PONG"));
     for expected in [Value::ok(), Value::simple("PONG"), Value::Integer(1)] {
         assert_eq!(writer.read_reply().await, expected);
     }

@@ -41,8 +41,8 @@ impl UpstreamRelay {
         client: &ClientStream,
         session: &SessionView<'_>,
     ) -> Option<RelayEvent> {
-        let errors = self.abandoned_replies(client);
-        if errors.is_none() && !self.can_outlive_upstream(client, session) {
+        let replies = self.abandoned_replies(client);
+        if replies.is_none() && !self.can_outlive_upstream(client, session) {
             return Some(self.lose());
         }
         tracing::debug!("the upstream closed the connection; the client keeps its locks");
@@ -72,30 +72,32 @@ impl UpstreamRelay {
         self.deadline = None;
         self.keep_alive = None;
         self.recheck_gate = true;
-        errors.map(RelayEvent::ReplyEncoded)
+        replies.map(RelayEvent::ReplyEncoded)
     }
 
     /// Whether a hung upstream could hold back the client's adopted locks. An idle connection that the upstream has
     /// authenticated is kept, since it is the only proof of the client's password.
     pub(super) fn minds_hang(&self) -> bool {
         let is_replaceable = || self.client_state.can_move(&self.mode) && !self.upstream_auth.authenticated;
-        let may_abandon = || self.upstreams.when_down() == UpstreamDown::PingAndAbandon || !self.awaits_write();
-        self.uses_adopted && self.is_open() && (!self.is_settled() || is_replaceable()) && may_abandon()
+        let may_abandon = || match self.upstreams.when_down() {
+            UpstreamDown::PingAndAbandon => !self.is_settled() || is_replaceable(),
+            _ => is_replaceable() && !self.awaits_work(),
+        };
+        self.uses_adopted && self.is_open() && may_abandon()
     }
 
-    /// Whether a command that may write data is unanswered. If the client's release passed it, it could overwrite the
-    /// next holder's data.
-    pub(super) fn awaits_write(&self) -> bool {
-        (self.may_have_sent_write && self.mode.stateless_replies() != Some(0))
-            || matches!(self.gate, RequestGate::AwaitingReply(InternalRequest::Exec))
-            || self.is_wrapped_sent() == Some(true)
+    /// Whether a command other than a bare `PING` is unanswered. The proxy cannot answer that in the upstream's place, and
+    /// if a release passed it, it could overwrite the next holder's data.
+    pub(super) fn awaits_work(&self) -> bool {
+        (self.has_sent_work && self.mode.stateless_replies() != Some(0))
+            || matches!(self.gate, RequestGate::AwaitingReply(InternalRequest::Exec | InternalRequest::SwitchWatch(_)))
     }
 
     pub(super) fn must_abandon(&self) -> bool {
         self.minds_hang() && self.upstreams.is_hung()
     }
 
-    /// Returns an error for each command that a hung upstream has left unanswered, if the client can stay connected. After a
+    /// Returns a reply for each command that a hung upstream has left unanswered, if the client can stay connected. After a
     /// disconnect, Lettuce would send those commands again.
     fn abandoned_replies(&self, client: &ClientStream) -> Option<BytesMut> {
         let is_wrapped_sent = self.is_wrapped_sent();
@@ -113,10 +115,14 @@ impl UpstreamRelay {
             && !self.replies.is_streaming();
         let count = self.mode.stateless_replies().filter(|count| can_stay && *count <= ABANDONED_COMMANDS)?;
         let count = count + u64::from(is_wrapped_sent == Some(true));
-        let error = Reply::Error(format!("{}; the command may still run", self.upstreams.hang_error()).into());
-        let mut errors = BytesMut::new();
-        (0..count).for_each(|_| error.encode(self.mode.version(), &mut errors));
-        Some(errors)
+        let reply = if self.awaits_work() {
+            Reply::Error(format!("{}; the command may still run", self.upstreams.hang_error()).into())
+        } else {
+            Reply::Status("PONG".into())
+        };
+        let mut replies = BytesMut::new();
+        (0..count).for_each(|_| reply.encode(self.mode.version(), &mut replies));
+        Some(replies)
     }
 
     /// Returns whether the client can stay connected after its upstream connection has closed. No reply may be lost,

@@ -379,8 +379,7 @@ impl UpstreamRelay {
             Effect::Monitor if self.monitor_filter.is_none() => self.monitor_filter = self.lines.monitor_filter(),
             _ => {}
         }
-        let uses_no_data = command.is_handshake() || matches!(head.word(0), b"ping" | b"script");
-        self.may_have_sent_write = !uses_no_data || self.awaits_write();
+        self.has_sent_work = (head.word(0), head.words) != (b"ping", 1) || self.awaits_work();
         self.mode.sent(effect);
         // Clients request MAINT_NOTIFICATIONS on connecting. Only some servers support it, and an error leaves no
         // state.
