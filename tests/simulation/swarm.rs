@@ -105,6 +105,7 @@ fn worlds_with_rare_interleavings_keep_every_guarantee() {
     for (seed, interleaving) in [
         (25_002_621, "other proxies keep granting permits that expire, while this one's first waiters disconnect"),
         (26_000_805, "a paused proxy corrects a waiter's arrival while a later request without WAIT is retried"),
+        (20_271_888, "each time that a take reads the holder that has refused it, that has just been released"),
         (70_989, "a rival completes a release whose votes a raise of max_ttl_ms has voided"),
         (71_202, "a release overtakes the repair that a rival's confirmation has started"),
         (71_802, "a cut-off proxy lists a waiter whose owner has been served since"),

@@ -52,11 +52,9 @@ impl Reading {
 
     /// Whether the key is free, or has a grant other than that of `record`.
     pub fn is_after(&self, record: &AdoptedRecord) -> bool {
-        let is_other = |latest: &AdoptedRecord| latest.grant() != record.grant();
         match self {
-            Self::Free => true,
-            Self::Released(latest) => is_other(latest),
-            Self::Held(state) => is_other(state.latest()),
+            Self::Free | Self::Released(_) => true,
+            Self::Held(state) => state.latest().grant() != record.grant(),
             Self::HeldOtherwise(..) | Self::OnMinority(_) | Self::Undecided => false,
         }
     }

@@ -221,9 +221,9 @@ impl World {
             ),
             (free_permits > waiters, Excuse::SparePermits),
             (self.follows_stall(later, waiter, grant.started), Excuse::Stalled),
-            (waiter.is_troubled && waiter.client.ttl <= waiter.round_trip, Excuse::ShortTtl),
             (is_remote && (waiter.is_troubled || later.is_troubled), Excuse::ProxyInTrouble),
             (may_have_old_place, Excuse::ProxyInTrouble),
+            (waiter.is_troubled && waiter.client.ttl <= waiter.round_trip, Excuse::ShortTtl),
         ])
         // Proxies that use different servers get none of each other's notices.
         .or(self

@@ -41,7 +41,9 @@ fn only_the_deciding_members_show_a_free_key() {
 
 #[test]
 fn which_reads_are_after_a_grant() {
-    for (letters, expected) in [("ff.", true), ("bb.", true), ("rr.", false), ("ll.", false), ("bf.", false)] {
+    for (letters, expected) in
+        [("ff.", true), ("bb.", true), ("xx.", true), ("rr.", false), ("ll.", false), ("bf.", false)]
+    {
         assert_eq!(reading(letters, NodeSet::ALL).is_after(&adopted('a')), expected, "{letters}");
     }
 }
