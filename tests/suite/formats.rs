@@ -168,7 +168,7 @@ async fn a_grace_period_goes_on() {
         for holder in &set.scene.holders {
             let reclaim = call(&proxy, &format!("{} WITHIN 60000", holder.extension())).await;
             assert!(reclaim.integer() > 0, "{holder:?}");
-            assert_eq!(set.fleet[0].get(&holder.key).await.as_ref(), Some(&holder.token));
+            assert!(set.fleet.holding(&holder.key).await >= 2, "{holder:?} is on no quorum");
         }
         assert!(proxy.command(&["RLOCK", "another", HOUR]).await.is_error_with("NOQUORUM"));
         assert_released(&proxy, &set.scene).await;
