@@ -81,6 +81,8 @@ async fn behind_relay(value: u64) -> (Server, Relay, Proxy) {
     assert_eq!(upstream.command(&["SETRANGE", "large", &last, "x"]).await, Value::Integer(value.cast_signed()));
     let relay = Relay::start(upstream.address());
     let options = options(shared(kind, 3).await.addresses(), &relay.address());
+    // glibc keeps freed memory in its thread's arena, so with several arenas the peak would depend on the scheduling.
+    let options = options.environment("MALLOC_ARENA_MAX", "1");
     let proxy = Proxy::start(PROXY, options.set("limits.unread_bytes", 48 * MEGABYTE)).await;
     (upstream, relay, proxy)
 }
