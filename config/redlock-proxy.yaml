@@ -87,6 +87,10 @@ adopt_scripts: [] # scripts, at most 256 of them
 # instead, and other overwrites are rejected.
 adopt_overwrite: true # true or false
 
+# Whether an adopted lock also occupies its key on the upstream. False is faster, but ignores the upstream's locks,
+# databases and ACL, so it is safe only if nothing else locks there.
+adopt_shadows: true # true or false
+
 # The name of this set, the same on every proxy. A primary that stores another name does not vote.
 set_name: "main" # 1 to 64 letters, digits, `_`, `.` and `-`
 

@@ -119,15 +119,12 @@ groups:
       # Remove `cluster_mode` if the upstream is a cluster, and all lock code has a plain client.
       - alert: RedlockProxyAdoptedLocksUnsafe
         expr: |
-          increase(redlock_proxy_adopted_ended_unreleased_total[10m]) > 0
-            or increase(redlock_proxy_adopted_overwritten_total[10m]) > 0
-            or increase(redlock_proxy_adopted_on_upstream_total[10m]) > 0
-            or increase(redlock_proxy_unadopted_scripts_total[10m]) > 0
+          increase(redlock_proxy_adopted_overwritten_total[10m]) > 0
             or redlock_proxy_adopt_differing_proxies > 0
             or redlock_proxy_upstream_cluster_mode > 0
         labels: {severity: critical}
         annotations:
-          summary: "An adopted lock may have two holders, as {{ $labels.instance }} has found"
+          summary: "An adopted lock is less safe than it looks, as {{ $labels.instance }} has found"
           description: "The proxy's log names the lock or the pattern, and the remedy."
 
       # Lock libraries do not retry an error, so each one may have cost a lock or left one taken.

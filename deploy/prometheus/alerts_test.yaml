@@ -37,10 +37,7 @@ tests:
       - {series: 'redlock_proxy_session_lost_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_session_renewals_late_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_rextend_lost_total{instance="a"}', values: 3x60}
-      - {series: 'redlock_proxy_adopted_ended_unreleased_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_adopted_overwritten_total{instance="a"}', values: 3x60}
-      - {series: 'redlock_proxy_adopted_on_upstream_total{instance="a"}', values: 3x60}
-      - {series: 'redlock_proxy_unadopted_scripts_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_adopted_noquorum_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_adopted_renewals_undecided_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_adopted_refused_total{instance="a"}', values: 3x60}
@@ -107,10 +104,7 @@ tests:
       - {series: 'redlock_proxy_upstream_state{instance="b",state="replica"}', values: 1x60}
       - {series: 'redlock_proxy_sentinel_errors_total{instance="a"}', values: 0+30x60}
       # Each of these alone is enough.
-      - {series: 'redlock_proxy_adopted_ended_unreleased_total{instance="a"}', values: 3x35 4x25}
       - {series: 'redlock_proxy_adopted_overwritten_total{instance="b"}', values: 3x35 4x25}
-      - {series: 'redlock_proxy_adopted_on_upstream_total{instance="c"}', values: 3x35 4x25}
-      - {series: 'redlock_proxy_unadopted_scripts_total{instance="d"}', values: 3x35 4x25}
       - {series: 'redlock_proxy_adopted_noquorum_total{instance="a"}', values: 3x35 4x25}
       - {series: 'redlock_proxy_adopted_renewals_undecided_total{instance="b"}', values: 3x35 4x25}
       - {series: 'redlock_proxy_adopted_refused_total{instance="c"}', values: 3x35 4x25}
@@ -132,7 +126,7 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="RedlockProxyAdoptedLocksFail"}', value: 4}
-          - {labels: '{alertname="RedlockProxyAdoptedLocksUnsafe"}', value: 6}
+          - {labels: '{alertname="RedlockProxyAdoptedLocksUnsafe"}', value: 3}
           - {labels: '{alertname="RedlockProxyBusy"}', value: 1}
           - {labels: '{alertname="RedlockProxyCertificateExpires"}', value: 1}
           - {labels: '{alertname="RedlockProxyDown"}', value: 1}

@@ -5,27 +5,26 @@
 //! request into [`LockCode`]. The code is interpreted, not
 //! pattern-matched: evaluating it against the observed state of the lock yields replies and one [`KeyChange`], which
 //! the coordinator applies if the lock is still unchanged. Anything that is not a lock operation is refused with an
-//! error that names it. It is never relayed, because the lock is not on the upstream.
+//! error that names it.
 //!
 //! `one_key` implements the commands, `lua` interprets scripts, `scripts` caches their texts by digest, and `deferred`
 //! handles their writes to other keys. `hash_value` stores a re-entrant lock, and `redisson` has what is particular to
-//! that library. `survey` lists the locks that could be adopted, `passage`, `pending` and `enclosed` move them,
-//! and `refusals` finds what the move would break.
+//! that library. `shadow` occupies a lock's key on the upstream, and `enclosing` runs the code of a lock that lives there.
+//! `survey` lists the locks that could be adopted, and `refusals` finds what adopting them would break.
 //!
 //! This crate does no I/O and reads no clock.
 
 mod deferred;
-mod enclosed;
+mod enclosing;
 mod hash_value;
 mod hashes;
 pub mod limits;
 mod lua;
 mod one_key;
-mod passage;
-mod pending;
 mod redisson;
 mod refusals;
 mod scripts;
+mod shadow;
 mod survey;
 
 use std::collections::{BTreeSet, HashMap};
@@ -38,16 +37,15 @@ use redlock_core::lock::{FenceNumber, Moment, Resource};
 use redlock_resp::{CommandError, NextWord, Reply, Words, glob, parse_integer as integer, printable};
 
 pub use self::deferred::DeferredWrite;
-pub use self::enclosed::{enclose, has_dragonfly_flags};
+pub use self::enclosing::OnFree;
 pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, is_hash_command, writes};
-pub use self::passage::Passage;
-pub use self::pending::{SWITCH_PREFIX, SwitchKeys, scripts_key, switch_key};
 pub use self::redisson::{Renewals, Watchdog};
-pub use self::refusals::{Cause, DryRun, Refusals};
-pub use self::scripts::{Form, FormError, Idiom, RelayedLock, ScriptDigest, ScriptTexts};
+pub use self::refusals::{Cause, Refusals};
+pub use self::scripts::{Form, FormError, Idiom, ScriptDigest, ScriptTexts};
+pub use self::shadow::Guard;
 pub use self::survey::{RelayedCall, Survey, Surveyed, Verdict};
 use crate::limits::{KEYS_PER_COMMAND, WAITER_RETRY_MS};
 
@@ -73,6 +71,8 @@ pub struct Adopt {
     scripts: HashMap<ScriptDigest, Form>,
     /// The inverse of `adopt_overwrite`.
     pub protects_holder: bool,
+    /// The setting `adopt_shadows`.
+    pub has_shadows: bool,
 }
 
 impl Adopt {
@@ -80,7 +80,34 @@ impl Adopt {
     /// `None` if there are no patterns.
     pub fn new(patterns: Vec<String>, scripts: HashMap<ScriptDigest, Form>) -> Option<Self> {
         let patterns: Arc<[Bytes]> = patterns.into_iter().map(Bytes::from).collect();
-        (!patterns.is_empty()).then_some(Self { patterns, pending_count: 0, scripts, protects_holder: false })
+        let adopt = Self { patterns, pending_count: 0, scripts, protects_holder: false, has_shadows: true };
+        (!adopt.patterns.is_empty()).then_some(adopt)
+    }
+
+    /// Like [`new`](Self::new), with the patterns of `adopt_pending` too.
+    pub fn with_pending(
+        mut patterns: Vec<String>,
+        pending: Vec<String>,
+        scripts: HashMap<ScriptDigest, Form>,
+    ) -> Option<Self> {
+        let pending_count = pending.len();
+        patterns.extend(pending);
+        Some(Self { pending_count, ..Self::new(patterns, scripts)? })
+    }
+
+    /// Returns the patterns of `adopt`.
+    pub fn patterns(&self) -> &[Bytes] {
+        self.patterns.split_at(self.patterns.len() - self.pending_count).0
+    }
+
+    /// Returns the patterns of `adopt_pending`.
+    pub fn pending_patterns(&self) -> &[Bytes] {
+        self.patterns.split_at(self.patterns.len() - self.pending_count).1
+    }
+
+    /// Whether `key` matches only patterns of `adopt_pending`.
+    pub fn is_pending(&self, key: &[u8]) -> bool {
+        glob_matches(self.pending_patterns(), key) && !glob_matches(self.patterns(), key)
     }
 
     /// Returns whether `key` matches a pattern of `adopt` or `adopt_pending`.
@@ -179,11 +206,6 @@ impl Adopt {
                 let name = one_key::known(command).ok_or_else(|| refused(command, key))?;
                 // Validate with a dry run: a malformed command fails regardless of the key's state and the time.
                 OneKey::new(key, None, Some(0)).run(&words)?;
-                let words = if name == "set" && self.protects_holder && !self.is_pending(key) {
-                    xx_as_ifeq(words)
-                } else {
-                    words
-                };
                 (name, vec![Instruction::Command(words)])
             }
         };
@@ -233,7 +255,8 @@ impl Adopt {
 /// `GET`, the reply would not show that nothing was written.
 fn xx_as_ifeq(mut words: Vec<Bytes>) -> Vec<Bytes> {
     let has = |option: &[u8]| words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(option));
-    if has(b"xx") && !has(b"get") && !has(b"ifeq") {
+    let is_set = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"set"));
+    if is_set && has(b"xx") && !has(b"get") && !has(b"ifeq") {
         let options = words.split_off(3).into_iter().filter(|word| !word.eq_ignore_ascii_case(b"xx"));
         let value = words.last().cloned();
         words.extend(options.chain(["ifeq".into()]).chain(value));
@@ -242,9 +265,7 @@ fn xx_as_ifeq(mut words: Vec<Bytes>) -> Vec<Bytes> {
 }
 
 fn glob_matches(patterns: &[Bytes], key: &[u8]) -> bool {
-    patterns.iter().any(|pattern| glob::matches_key(pattern, key))
-        && !redisson::is_auxiliary(key)
-        && !key.starts_with(SWITCH_PREFIX)
+    patterns.iter().any(|pattern| glob::matches_key(pattern, key)) && !redisson::is_auxiliary(key)
 }
 
 /// Formats a client's argument for an error or the log.
@@ -273,6 +294,8 @@ pub struct LockCode {
     /// Whether its transaction's other commands have run before it. They may have missed the previous holder's writes, so
     /// the code is refused if it would give the lock a new holder.
     pub follows_data: bool,
+    /// Whether the code may take a free lock on the primaries.
+    pub may_begin: bool,
     /// When the request, or its transaction's `EXEC`, reached the proxy. Under backpressure it is a lower bound. `None`
     /// for the proxy's own code.
     pub arrived: Option<Moment>,
@@ -306,6 +329,7 @@ impl LockCode {
             watch: None,
             protects_holder: false,
             follows_data: false,
+            may_begin: true,
             arrived: None,
             dequeued: None,
         }
@@ -333,12 +357,16 @@ impl LockCode {
         Self::new("publish", resource, vec![Instruction::Command(words)])
     }
 
-    /// Creates the instructions `GET` and `PTTL` for the lock `resource`, so that both are answered from a single read
-    /// of the primaries.
-    pub fn value_and_expiry(resource: Resource) -> Self {
-        let key = Bytes::copy_from_slice(resource.as_bytes());
-        let instructions = ["get", "pttl"].map(|name| Instruction::Command(vec![name.into(), key.clone()])).into();
-        Self::new("get", resource, instructions)
+    /// Creates a command whose only argument is the lock `resource`, such as `exists`.
+    pub fn command(name: &'static str, resource: Resource) -> Self {
+        let words = vec![name.into(), Bytes::copy_from_slice(resource.as_bytes())];
+        Self::new(name, resource, vec![Instruction::Command(words)])
+    }
+
+    /// Returns a copy that may not take a free lock on the primaries.
+    #[must_use]
+    pub fn without_beginning(&self) -> Self {
+        Self { may_begin: false, ..self.clone() }
     }
 
     /// Appends the instructions of `next`, a later command on the same lock in a `MULTI` transaction.
@@ -419,6 +447,37 @@ impl LockCode {
         scripts.flat_map(|lua| lua.literals())
     }
 
+    /// Returns states that lead through the usual branches: first the lock is free, then another's, and then held by one of
+    /// the arguments.
+    fn trial_states(&self) -> impl Iterator<Item = Option<HeldKey>> {
+        let holders = [&b"\0another holder"[..]].into_iter().chain(self.arguments());
+        [None].into_iter().chain(holders.map(|value| Some(HeldKey::by_value(Bytes::copy_from_slice(value), 0))))
+    }
+
+    /// Fails if a script selects another database than its client's, where the guard would not find the lock.
+    pub fn check_database(&self, database: u32) -> Result<(), CommandError> {
+        let [Instruction::Script(_, call)] = &self.instructions[..] else { return Ok(()) };
+        if !self.literals().any(|name| name.eq_ignore_ascii_case(b"select")) {
+            return Ok(());
+        }
+
+        for held in self.trial_states() {
+            let mut key = OneKey::new(self.resource.as_bytes(), held.as_ref(), Some(0));
+            let _ = self.run(&mut key);
+            if key.selected.iter().any(|selected| *selected != i64::from(database)) {
+                let reason = "it selects another database than its connection's: select that one when connecting";
+                return Err(call.digest.refused(self.resource.as_bytes(), reason.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the digest of the script, if the code is a call of one whose text the proxy has not seen.
+    pub fn unseen_digest(&self, request: &[Bytes]) -> Option<ScriptDigest> {
+        let digits = request.get(1).filter(|_| self.instructions == [Instruction::UnknownScript])?;
+        ScriptDigest::parse(digits)
+    }
+
     /// Whether the code is meant to take the lock. A renewal of the caller's own lock is not, even if it would take a
     /// free one again.
     pub fn is_take(&self, now_ms: Option<u64>) -> bool {
@@ -432,6 +491,7 @@ impl LockCode {
 
     fn run(&self, key: &mut OneKey<'_>) -> Result<Vec<Reply>, CommandError> {
         let replies = self.instructions.iter().map(|instruction| match instruction {
+            Instruction::Command(words) if self.protects_holder => key.run(&xx_as_ifeq(words.clone())),
             Instruction::Command(words) => key.run(words),
             Instruction::Script(lua, call) => lua.evaluate(call, key),
             Instruction::UnknownScript => Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())),

@@ -10,7 +10,6 @@
 mod commands;
 mod evaluator;
 mod format;
-mod key_names;
 mod lexer;
 mod library;
 mod parser;
@@ -23,7 +22,6 @@ use bytes::Bytes;
 use redlock_resp::{CommandError, Reply};
 
 use self::evaluator::Evaluation;
-pub(super) use self::key_names::{KeyTemplate, NAME_PART_BYTES};
 use self::tree::{Expression, LocalFunction, Statement};
 use self::value::{LuaValue, first};
 use crate::limits::{SCRIPT_BYTES, SCRIPT_DEPTH};

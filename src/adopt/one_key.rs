@@ -56,6 +56,11 @@ pub(super) fn writes(name: &[u8]) -> bool {
     WRITING.iter().chain(&hash::WRITING).any(|writing| writing.as_bytes().eq_ignore_ascii_case(name))
 }
 
+/// Whether this command can only end a lock.
+pub(super) fn deletes_only(name: &[u8]) -> bool {
+    ["del", "unlink", "getdel", "delex", "delifeq", "hdel"].iter().any(|it| it.as_bytes().eq_ignore_ascii_case(name))
+}
+
 /// Whether this is `DEL` or `UNLINK`, whose arguments are all keys.
 pub(super) fn deletes(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink")
@@ -131,6 +136,17 @@ pub enum KeyChange {
     /// The client's commands acquire the free lock and release it again, which only another client's `WATCH` can
     /// observe.
     Touch,
+}
+
+impl KeyChange {
+    /// Returns the ttl that the change sets.
+    pub fn ttl_ms(&self) -> Option<u64> {
+        match self {
+            Self::Take(_, ttl_ms) | Self::Overwrite(_, ttl_ms) => *ttl_ms,
+            Self::Renew(ttl_ms) => Some(*ttl_ms),
+            Self::Nothing | Self::Release | Self::Touch => None,
+        }
+    }
 }
 
 impl fmt::Debug for KeyChange {
@@ -342,7 +358,6 @@ impl<'a> OneKey<'a> {
     /// Runs the commands without a key that lock scripts use: SELECT, TIME and PUBLISH.
     fn run_without_key(&mut self, command: &[u8], words: &[Bytes]) -> Result<Reply, CommandError> {
         match (command.to_ascii_lowercase().as_slice(), words) {
-            // A key names the same lock in every database.
             (b"select", [database]) => {
                 self.selected.push(number(database)?);
                 Ok(Reply::OK)

@@ -1,13 +1,12 @@
-//! What would fail after the switch of a pending pattern, judged by the lock code that has run on the upstream.
+//! What would fail after the switch of a pending pattern, judged by the lock code that has been relayed.
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use redlock_core::lock::Owner;
-use redlock_resp::{CommandError, glob, parse_integer};
+use redlock_resp::{CommandError, glob};
 
-use crate::limits::{COMPARED_NAMES, COMPARED_SUBSCRIPTIONS};
-use crate::{HeldKey, Instruction, KeyChange, LockCode, shown};
+use crate::limits::{COMPARED_SUBSCRIPTIONS, SURVEYED_DATABASES};
+use crate::{HeldKey, KeyChange, LockCode, shown};
 
 /// A reason to refuse a switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,9 +65,8 @@ pub struct Refusals {
     /// The patterns of keys to whose events clients have subscribed.
     subscriptions: BTreeSet<Vec<u8>>,
     last_name: Option<Vec<u8>>,
-    /// The smallest hashes of the locks' names, each with its database. As in a bottom-k sketch, all proxies keep the same
-    /// part of the names.
-    names: BTreeSet<(u64, u32)>,
+    /// The databases in which locks have been taken.
+    databases: BTreeSet<u32>,
 }
 
 impl Refusals {
@@ -96,19 +94,16 @@ impl Refusals {
             self.note(Cause::Events);
         }
         name.clone_into(self.last_name.get_or_insert_default());
-
-        let digest = sha1_smol::Sha1::from(name).digest().bytes();
-        self.note_hash(u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default()), database);
+        self.note_database(database);
     }
 
-    /// Notes one of the [names](Self::names), which may be another proxy's.
-    pub fn note_hash(&mut self, hash: u64, database: u32) {
-        if self.names.range((hash, 0)..=(hash, u32::MAX)).any(|(_, other)| *other != database) {
-            self.note(Cause::Databases);
+    /// Notes one of the [databases](Self::databases), which may be another proxy's.
+    pub fn note_database(&mut self, database: u32) {
+        if self.databases.len() < SURVEYED_DATABASES {
+            self.databases.insert(database);
         }
-        self.names.insert((hash, database));
-        if self.names.len() > COMPARED_NAMES {
-            self.names.pop_last();
+        if self.databases.len() > 1 {
+            self.note(Cause::Databases);
         }
     }
 
@@ -136,8 +131,8 @@ impl Refusals {
         }
     }
 
-    pub fn names(&self) -> impl Iterator<Item = (u64, u32)> {
-        self.names.iter().copied()
+    pub fn databases(&self) -> impl Iterator<Item = u32> {
+        self.databases.iter().copied()
     }
 
     /// Returns the causes as `adopt switch --accept` names them, if a ttl may be up to `largest_ms`.
@@ -146,56 +141,32 @@ impl Refusals {
     }
 }
 
-/// What lock code would do if it were adopted.
-#[derive(Debug, Clone, Copy)]
-pub struct DryRun {
-    /// The ttl that it sets.
-    pub ttl_ms: Option<u64>,
-    /// Whether it releases a lock that has never been given an expiry.
-    pub lacked_expiry: bool,
-    releases: bool,
-}
-
 impl LockCode {
-    /// Evaluates the code as if it were adopted, on the `state` that pending.lua has found.
-    pub fn dry_run(&self, state: &[u8], now_ms: Option<u64>) -> Result<DryRun, CommandError> {
-        let mut parts = state.splitn(2, |byte| *byte == b' ');
-        let left_ms = parts.next().and_then(parse_integer);
-        let held = left_ms.zip(parts.next());
-        let held =
-            held.map(|(left_ms, value)| HeldKey::by_value(Bytes::copy_from_slice(value), left_ms.unsigned_abs()));
-        let found = self.dry_run_on(held.as_ref(), now_ms)?;
-
-        // The expiry may follow a SETNX at any time before the release.
-        Ok(DryRun { lacked_expiry: left_ms == Some(-1) && found.releases, ..found })
+    /// Returns the longest ttl that the code sets in its [trial states](Self::trial_states), or why adoption would refuse it.
+    pub fn foresee(&self, now_ms: Option<u64>) -> Result<u64, CommandError> {
+        let mut longest_ms = 0;
+        for held in self.trial_states() {
+            match self.dry_run(held.as_ref(), now_ms) {
+                Ok(ttl_ms) => longest_ms = longest_ms.max(ttl_ms.unwrap_or(0)),
+                Err(error) if held.is_none() => return Err(error),
+                Err(error @ (CommandError::AdoptedScript { .. } | CommandError::AdoptedData(_))) => return Err(error),
+                Err(error @ CommandError::AdoptedHolder(_)) if self.is_one_command() => return Err(error),
+                // The lock may never have that holder.
+                Err(_) => {}
+            }
+        }
+        Ok(longest_ms)
     }
 
-    pub fn dry_run_on(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<DryRun, CommandError> {
+    fn dry_run(&self, held: Option<&HeldKey>, now_ms: Option<u64>) -> Result<Option<u64>, CommandError> {
         let evaluated = self.evaluate(held, now_ms)?;
-
-        // Adoption answers this with null instead.
-        let is_set_xx = self.name == "set" && self.arguments().any(|word| word.eq_ignore_ascii_case(b"xx"));
-        if evaluated.replaces_holder && self.protects_holder && !is_set_xx {
+        if evaluated.replaces_holder && self.protects_holder {
             return Err(CommandError::AdoptedHolder(shown(self.resource.as_bytes())));
         }
 
-        let releases = evaluated.change == KeyChange::Release;
-        let ttl_ms = match evaluated.change {
-            KeyChange::Take(value, ttl_ms) | KeyChange::Overwrite(value, ttl_ms) => {
-                Owner::of_value(&value).map(|_| ttl_ms)?
-            }
-            KeyChange::Renew(ttl_ms) => Some(ttl_ms),
-            KeyChange::Nothing | KeyChange::Release | KeyChange::Touch => None,
-        };
-        Ok(DryRun { ttl_ms, lacked_expiry: false, releases })
-    }
-
-    /// Returns the lock's key, and the keys of the scripts.
-    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let of_scripts = self.instructions.iter().flat_map(|instruction| match instruction {
-            Instruction::Script(_, call) => &call.keys[..],
-            Instruction::Command(_) | Instruction::UnknownScript => &[],
-        });
-        [self.resource.as_bytes()].into_iter().chain(of_scripts.map(Bytes::as_ref))
+        if let KeyChange::Take(value, Some(_)) | KeyChange::Overwrite(value, _) = &evaluated.change {
+            Owner::of_value(value)?;
+        }
+        Ok(evaluated.change.ttl_ms())
     }
 }

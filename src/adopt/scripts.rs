@@ -4,7 +4,6 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt::{self, Write};
 use std::hash::{Hash, Hasher};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -13,21 +12,9 @@ use redlock_resp::{CommandError, Head, NextWord, Words, parse_integer as integer
 use crate::hash_value::HashValue;
 use crate::hashes::hash_keys;
 use crate::limits::{HANDED_OVER_SCRIPTS, LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED};
-use crate::lua::{self, Access, Invocation, KeyTemplate, Lua, NAME_PART_BYTES};
+use crate::lua::{self, Access, Invocation, Lua};
 use crate::one_key::{HeldKey, KeyChange, OneKey};
-use crate::{Adopt, SHOWN_BYTES, shown};
-
-/// How often the proxy checks whether a relayed script uses an adopted key without declaring it in `KEYS`. This many
-/// initial calls of each script are checked, and then one call out of this many, so that scripts unrelated to locks
-/// rarely pay for the check.
-const UNDECLARED_SAMPLING: u64 = 64;
-
-/// How many initial script calls of certain kinds are checked for using an undeclared adopted key. The kinds are
-/// relayed calls that the proxy has no other reason to inspect: `EVAL_RO`, `EVALSHA_RO`, and `EVALSHA` with fewer than
-/// two keys and arguments. After this many, one call in `SEARCH_ONLY_SAMPLING` is checked. That number is prime, so
-/// that the sampling does not synchronize with a client's loop.
-const SEARCH_ONLY_FIRST: u64 = 128;
-const SEARCH_ONLY_SAMPLING: u64 = 61;
+use crate::{SHOWN_BYTES, shown};
 
 /// A lookup table from a byte to its value as a hex digit, or `u8::MAX` if it is not one. Speed matters, because every
 /// relayed `EVALSHA` has 40 digits to parse.
@@ -42,9 +29,6 @@ const HEX_VALUES: [u8; 256] = {
     }
     values
 };
-
-/// Maximum number of a script call's keys and arguments that are examined for an undeclared adopted key.
-const UNDECLARED_WORDS: usize = 32;
 
 /// The SHA-1 digest of a script's text, as used by EVALSHA.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,9 +87,6 @@ pub struct ScriptTexts {
     /// Scripts seen in `EVAL` requests that were relayed to the upstream. They are cached separately because some
     /// applications generate a new script for each call, which must not evict those from `SCRIPT LOAD`.
     relayed: ScriptCache,
-    /// Counts the relayed script calls that cannot acquire a lock, such as `EVAL_RO`. Only a sample of them is checked
-    /// for lock keys that the script does not declare in `KEYS`: see [`SEARCH_ONLY_FIRST`].
-    search_only_calls: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -118,13 +99,6 @@ struct CachedScript {
     is_lock_code: bool,
     parsed: Parsed,
     hash_keys: BTreeSet<Option<usize>>,
-    /// How the script builds the names of keys that it does not declare in `KEYS`. Computed when a call of the script
-    /// is first checked for such keys.
-    undeclared_keys: OnceLock<Vec<KeyTemplate>>,
-    relayed_calls: AtomicU64,
-    /// Whether the proxy has stopped checking this script's calls for lock keys that it does not declare in `KEYS`,
-    /// because it builds no key names or such a key has already been reported.
-    is_search_over: AtomicBool,
 }
 
 /// A script's syntax tree, once it has run on an adopted lock.
@@ -146,39 +120,7 @@ impl CachedScript {
             text,
             hash_keys,
             parsed: Parsed::default(),
-            undeclared_keys: OnceLock::new(),
-            relayed_calls: AtomicU64::new(0),
-            is_search_over: AtomicBool::new(false),
         }
-    }
-
-    /// Checks whether the script call at the start of `request` appears to use an adopted key without declaring it in
-    /// `KEYS`, and returns that key. Calls are sampled, and a key is returned at most once per script.
-    fn undeclared_lock(&self, adopt: &Adopt, request: &[u8]) -> Option<Vec<u8>> {
-        if self.is_search_over.load(Ordering::Relaxed) {
-            return None;
-        }
-        let call = self.relayed_calls.fetch_add(1, Ordering::Relaxed);
-        if call >= UNDECLARED_SAMPLING && !call.is_multiple_of(UNDECLARED_SAMPLING) {
-            return None;
-        }
-        let templates = self.undeclared_keys.get_or_init(|| self.text.iter().flat_map(KeyTemplate::find_all).collect());
-        if templates.is_empty() {
-            self.is_search_over.store(true, Ordering::Relaxed);
-            return None;
-        }
-        let mut words = Words::of(request);
-        let words = std::iter::from_fn(|| match words.next(NAME_PART_BYTES) {
-            NextWord::Word(word) => Some(word.into_owned()),
-            NextWord::Long => Some(b"*".to_vec()),
-            NextWord::Incomplete | NextWord::End => None,
-        });
-        let words: Vec<Vec<u8>> = words.skip(2).take(1 + UNDECLARED_WORDS).collect();
-        let (count, words) = words.split_first()?;
-        let (keys, arguments) = words.split_at(usize::try_from(integer(count)?).ok()?.min(words.len()));
-        let name =
-            templates.iter().flat_map(|template| template.names(keys, arguments)).find(|name| adopt.matches(name))?;
-        (!self.is_search_over.swap(true, Ordering::Relaxed)).then_some(name)
     }
 }
 
@@ -255,26 +197,14 @@ impl ScriptTexts {
         self.find(digest, kept).flatten().unwrap_or_else(parse)
     }
 
-    fn is_sampled(&self) -> bool {
-        let call = self.search_only_calls.fetch_add(1, Ordering::Relaxed);
-        call < SEARCH_ONLY_FIRST || call.is_multiple_of(SEARCH_ONLY_SAMPLING)
-    }
-
     /// Inspects the request at the start of `bytes`, which is being relayed to the upstream. Caches its script if that
     /// has been received completely and is at most `longest` bytes long. Returns the single-server lock that the
     /// request appears to use on the upstream, if any, so that operators can be told. A request that is neither a
     /// script nor a possible `SET … NX` or `SETNX` costs one comparison.
-    pub fn inspect_relayed(
-        &self,
-        bytes: &[u8],
-        head: &Head,
-        longest: usize,
-        adopt: Option<&Adopt>,
-    ) -> Option<RelayedLock> {
+    pub fn inspect_relayed(&self, bytes: &[u8], head: &Head, longest: usize) -> Option<Idiom> {
         let name = head.word(0);
         match (name, head.words) {
             (b"setnx" | b"script", 3) | (b"set", 6..) | (b"eval", 3..) | (b"evalsha", 5..) => {}
-            (b"eval_ro" | b"evalsha" | b"evalsha_ro", 3..) if adopt.is_some() && self.is_sampled() => {}
             _ => return None,
         }
         let mut words = Words::of(bytes);
@@ -304,29 +234,13 @@ impl ScriptTexts {
                 } else {
                     self.relayed.keep(&script)
                 };
-                let (is_lock_code, undeclared) = self.find(digest, |script| {
-                    (script.is_lock_code, adopt.and_then(|adopt| script.undeclared_lock(adopt, bytes)))
-                })?;
-                if let Some(key) = undeclared {
-                    return Some(RelayedLock::Undeclared { script: digest, key });
-                }
+                let is_lock_code = self.find(digest, |script| script.is_lock_code)?;
                 is_lock_code.then(|| next(1))??.filter(|count| **count == *b"1")?;
                 ("a script", next(SHOWN_BYTES)??)
             }
         };
-        Some(RelayedLock::Unadopted(Idiom { how, key: key.into_owned() }))
+        Some(Idiom { how, key: key.into_owned() })
     }
-}
-
-/// A single-server lock that a relayed request uses on the upstream, where it is not protected by a quorum of
-/// primaries.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RelayedLock {
-    /// The lock's key is not adopted.
-    Unadopted(Idiom),
-    /// The lock's key is adopted, but the script was relayed because it does not declare that key in `KEYS`. `key` has
-    /// a `*` for each part that is not known.
-    Undeclared { script: ScriptDigest, key: Vec<u8> },
 }
 
 /// A relayed request that appears to acquire or extend a single-server lock, such as `SET … NX`: its kind and its key,

@@ -353,10 +353,10 @@ impl RelayedCall<'_> {
         }
     }
 
-    /// Judges the call as if `key` were pending, and then adopted.
+    /// Judges the call as if `key` were adopted.
     fn judge(&self, key: &[u8], words: &[Bytes]) -> Judged {
         let patterns = Arc::new([suggest(key).into()]);
-        let adopt = Adopt { patterns, pending_count: 1, ..self.adopt.cloned().unwrap_or_default() };
+        let adopt = Adopt { patterns, pending_count: 0, ..self.adopt.cloned().unwrap_or_default() };
         // A script that is sent with its call must not evict those that clients have loaded.
         let scratch = ScriptTexts::default();
         let has_text = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"eval"));
@@ -369,7 +369,7 @@ impl RelayedCall<'_> {
             if code.instructions.contains(&Instruction::UnknownScript) {
                 return Ok(Judged { unseen: words.get(1).and_then(|it| ScriptDigest::parse(it)), ..Judged::default() });
             }
-            adopt.check_guardable(&code, self.database)?;
+            code.check_database(self.database)?;
             judge_code(&code)
         };
         judge().unwrap_or_else(|error| Judged { verdict: Verdict::Refused(reason(error)), ..Judged::default() })

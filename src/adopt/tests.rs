@@ -363,59 +363,12 @@ fn no_nesting_overflows_the_stack() {
     std::thread::Builder::new().stack_size(1 << 20).spawn(all).expect("a thread").join().expect("no panic");
 }
 
-fn relayed(texts: &ScriptTexts, line: &str, adopt: Option<&Adopt>) -> Option<RelayedLock> {
+fn passing(texts: &ScriptTexts, line: &str) -> Option<(&'static str, Vec<u8>)> {
     let bytes = format!("{line}\r\n").into_bytes();
     match RequestDelimiter::peek(&bytes, |head| head.word(1).is_empty()) {
-        Peeked::Request(head) => texts.inspect_relayed(&bytes, &head, usize::MAX, adopt),
+        Peeked::Request(head) => texts.inspect_relayed(&bytes, &head, usize::MAX).map(|it| (it.how, it.key)),
         other => panic!("{line}: {other:?}"),
     }
-}
-
-fn passing(texts: &ScriptTexts, line: &str) -> Option<(&'static str, Vec<u8>)> {
-    let RelayedLock::Unadopted(idiom) = relayed(texts, line, None)? else { panic!("{line}") };
-    Some((idiom.how, idiom.key))
-}
-
-/// Relays `EVAL` of `script` with the arguments `call`. Returns the undeclared adopted key that is reported, if any.
-fn undeclared(texts: &ScriptTexts, script: &str, call: &str) -> Option<String> {
-    let adopt = Adopt::new(vec!["lock:*".to_owned(), "jobs:*:lock".to_owned()], HashMap::new());
-    match relayed(texts, &format!("EVAL \"{script}\" {call}"), adopt.as_ref())? {
-        RelayedLock::Undeclared { key, .. } => String::from_utf8(key).ok(),
-        RelayedLock::Unadopted(_) => None,
-    }
-}
-
-#[test]
-fn adopted_keys_outside_keys_are_found_once() {
-    for (script, call, key) in [
-        ("redis.call('set', 'lock:' .. KEYS[1], 1, 'nx')", "1 a", Some("lock:a")),
-        ("redis.call('SETNX', 'lock:b', 1)", "0", Some("lock:b")),
-        ("redis.call('get', ARGV[2])", "1 a me lock:c", Some("lock:c")),
-        ("for _, k in ipairs(ARGV) do redis.pcall('del', k) end", "0 a lock:d", Some("lock:d")),
-        ("redis.call('del', string.format('lock:%s:%d', f(x), 1))", "0", Some("lock:*:*")),
-        ("redis.call('keys', 'lock:*')", "0", Some("lock:*")),
-        (
-            "local job = ARGV[1] .. t[1].id local k = job .. ':lock' while 1 do r('GET', k) end",
-            "0 jobs:",
-            Some("jobs:*:lock"),
-        ),
-        ("local function f(prefix, id) r('DEL', prefix .. id .. ':lock') end", "0 5 jobs:", Some("jobs:*:lock")),
-        ("redis.call('set', KEYS[1], 'lock:' .. ARGV[1])", "1 a lock:a", None),
-        ("local key = KEYS[#KEYS] redis.call('set', key, ARGV[1])", "1 a lock:a", None),
-        ("redis.call('set', ARGV[1], ARGV[2])", "0 a lock:a", None),
-        ("redis.call('get', 'cache:' .. ARGV[1])", "0 lock:a", None),
-        ("redis.call('get',", "9", None),
-    ] {
-        let texts = ScriptTexts::default();
-        assert_eq!([(); 2].map(|()| undeclared(&texts, script, call)), [key.map(str::to_owned), None], "{script}");
-    }
-}
-
-#[test]
-fn script_that_starts_using_adopted_keys_later_is_found() {
-    let texts = ScriptTexts::default();
-    let found = |call| (0..100).find_map(|_| undeclared(&texts, "redis.call('del', ARGV[1])", call));
-    assert_eq!([found("0 data"), found("0 lock:a")], [None, Some("lock:a".to_owned())]);
 }
 
 #[test]
@@ -501,27 +454,5 @@ fn a_script_may_wake_waiters_but_not_save_data() {
         let text = format!("local W, L = redis.call, KEYS[1] {writes}");
         let refusal = run_words(&["EVAL", &text, "1", "lock:a", "result"], Some("me")).err();
         assert_eq!(refusal, saves_data.then(|| CommandError::AdoptedData("lock:a".into())), "{writes}");
-    }
-}
-
-#[test]
-fn only_undeclared_keys_make_a_pending_script_global() {
-    let adopt = Adopt::with_pending(Vec::new(), vec!["lock:*".into()], HashMap::new()).unwrap();
-    for (command, script, is_global) in [
-        ("EVAL", "for _, key in ipairs(KEYS) do redis.call('del', key) end", false),
-        ("EVAL", "for _, k in ipairs(KEYS) do end for _, k in ipairs(ARGV) do redis.call('get', k) end", true),
-        ("EVAL", "local k = ARGV[1] for _, k in ipairs(KEYS) do end redis.call('get', k)", true),
-        ("EVAL", "for _, k in ipairs(KEYS) do if not k then return end redis.call('get', k) end", false),
-        ("EVAL", "for _, k in ipairs(KEYS) do k = ARGV[1] redis.call('get', k) end", true),
-        ("EVAL_RO", "for _, key in pairs(KEYS) do redis.call('get', key) end", false),
-        ("EVAL", "for _, key in ipairs(ARGV) do redis.call('del', key) end", true),
-        ("EVAL", "redis.call('incr', KEYS[2] .. ':count')", true),
-        ("EVAL_RO", "return redis.call('get', 'other')", true),
-    ] {
-        let words = [command, script, "2", "lock:a", "data", "other"].map(Bytes::from);
-        let code = adopt.read(&words, 100, &ScriptTexts::default()).unwrap();
-        let request = code.for_upstream(&adopt.switches(b"lock:a"), None, crate::SwitchKeys::Declared);
-        assert_eq!(request[0], command, "{script}");
-        assert_eq!(request[1].starts_with(b"--!df flags=allow-undeclared-keys"), is_global, "{script}");
     }
 }

@@ -40,7 +40,7 @@ pub use self::acquire::round::ValidityWindow;
 pub use self::acquire::{Acquired, Grant};
 use self::admission::Admission;
 use self::adopted::Adopted;
-pub use self::adopted::{AdoptedLock, Served, Unserved};
+pub use self::adopted::{AdoptedLock, FLAG_LABELS, Flag, Served, Unserved};
 pub use self::client_presence::{ClientPresence, Identify, Identity};
 pub use self::inspect::{Inspection, LockHolder};
 use self::keeping::Keeping;

@@ -162,23 +162,17 @@ counters! {
     /// Writes and published messages, deferred until after a change to an adopted lock, that were not sent or that the
     /// upstream rejected.
     Counter adopted_writes_failed,
-    /// Adopted locks acquired by SETNX, without an expiry.
-    Counter adopted_without_expiry,
-    /// Adopted locks that the client neither gave an expiry nor released before they ended.
-    Counter adopted_ended_unreleased,
     /// Renewals by Redisson's watchdog that were reported as successful although their result is unknown.
     Counter adopted_renewals_undecided,
-    /// Commands on an adopted lock that was recently used from another database.
-    Counter adopted_in_two_databases,
-    /// Lookups that found an adopted key on the upstream.
-    Counter adopted_on_upstream,
+    /// Commands on adopted keys that ran on the upstream, because their lock lives there.
+    Counter adopted_upstream_commands,
+    /// Commands on adopted keys for which the upstream could not be asked, or could not store a shadow.
+    Counter adopted_without_shadow,
     /// Other proxies that lack one of this proxy's adopted patterns.
     Gauge adopt_differing_proxies,
     /// Lock commands and scripts, such as SET NX PX, that were relayed to the upstream because their key is not
     /// adopted.
     Counter unadopted_locks,
-    /// Scripts that were relayed although they appear to use an adopted key without declaring it in KEYS.
-    Counter unadopted_scripts,
     /// 1 if keys are adopted and the upstream has been seen in cluster mode, whose clients bypass the proxy.
     Gauge upstream_cluster_mode,
     /// Locks granted to a command with WAIT.

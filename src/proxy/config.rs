@@ -607,6 +607,19 @@ fn check_exposure(values: &mut Values, config: &Config) {
     }
 }
 
+/// Reports an upstream on which a lock's shadow would have the same key as its record.
+fn check_shadows(values: &mut Values, config: &Config) {
+    let has_shadows = config.adopt.as_ref().is_some_and(|adopt| adopt.has_shadows);
+    let is_primary = config.upstream.as_ref().is_some_and(|upstream| upstream.is_among(&config.primaries));
+    if has_shadows && is_primary && config.key_prefix.is_empty() {
+        values.report(
+            &keys::UPSTREAM,
+            "is one of the primaries, so an adopted lock and its shadow would be one key; use a server of its own, or set \
+             `adopt_shadows: false`",
+        );
+    }
+}
+
 /// Reports servers whose address is one on which the proxy itself listens.
 fn check_loops(values: &mut Values, config: &Config) {
     let is_own = |server: &&Endpoint| config.listen.iter().any(|listen| server.address.leads_to(&listen.address));
@@ -636,6 +649,7 @@ fn check_loops(values: &mut Values, config: &Config) {
 /// Reports errors and warnings for settings that conflict with each other, such as a `silence_timeout_ms` that is not
 /// greater than `node_timeout_ms`.
 fn check_pairs(values: &mut Values, config: &Config) {
+    check_shadows(values, config);
     if config.second_password.is_some() && config.password.is_none() {
         values.report(&keys::AUTH_SECOND_PASSWORD, "requires auth.password; set that as well, or instead");
     }

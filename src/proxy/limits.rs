@@ -10,24 +10,26 @@ use std::time::Duration;
 pub use redlock_locks::limits::*;
 pub use redlock_proxy_client::protocol::MIN_TTL as RUN_MIN_TTL;
 
-/// Maximum number of locks taken by `SETNX`, and still without an expiry, that the proxy tracks in order to report
-/// those that end without a release. Further ones are counted in the statistics when they are taken, but not when they
-/// end.
-pub const SETNX_TRACKED: usize = 4_096;
 /// Maximum number of commands on adopted locks in one transaction.
 pub const ADOPTED_QUEUED: usize = 128;
 /// Maximum total size of the arguments and scripts of one transaction's commands on adopted locks, in bytes.
 pub const ADOPTED_QUEUED_BYTES: usize = 256 * 1024;
 /// Maximum number of warnings of one kind about adopted locks, such as refused commands or scripts, that are logged.
 pub const ADOPTED_WARNINGS: usize = 256;
-/// Maximum number of one client's unanswered requests to the upstream for pending locks.
-pub const PENDING_REQUESTS: usize = 4_096;
+/// Maximum number of the unanswered requests of one client's lock commands to the upstream.
+pub const LINK_REQUESTS: usize = 4_096;
 /// Interval at which the sampling of relayed locks starts again.
 pub const SURVEY_PERIOD: Duration = Duration::from_secs(10);
-/// Number of adopted names whose database is remembered.
-pub const ADOPTED_NAMES: u64 = 4_096;
-/// Maximum number of adopted names that are looked up on the upstream in a second.
-pub const ADOPTED_LOOKUPS: usize = 100;
+/// How long the upstream must be silent before an adopted lock goes on without its shadow.
+pub const GUARD_SILENCE: Duration = Duration::from_secs(1);
+/// How often a command looks for a lock that moves between the upstream and the primaries.
+pub const PLACING_TRIES: usize = 16;
+/// By how much a mark outlasts a lock on the upstream, whose command may be delayed.
+pub const MARK_SLACK: Duration = Duration::from_secs(2);
+/// How long a mark lasts after the last command on a lock without an expiry.
+pub const MARK_MAX_TIME: Duration = Duration::from_secs(24 * 3_600);
+/// The minimum time for which the primaries remember that a pattern is in use. Proxies that start within it skip the scan.
+pub const IN_USE_TIME: Duration = Duration::from_secs(20 * 60);
 /// Maximum number of other proxies whose patterns are known, and of their messages that are queued.
 pub const PEERS: usize = 4_096;
 
@@ -40,12 +42,10 @@ pub const PLAN_LISTING_TIME: Duration = Duration::from_secs(2);
 pub const PEER_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a proxy waits for its primaries, when it is asked whether a pending pattern can be switched.
 pub const SWITCH_CHECK_TIME: Duration = Duration::from_secs(5);
-/// How long a proxy waits for the upstream, when it reads a switch there.
+/// How long a proxy waits for the upstream, when it reads its identity or scans it for locks.
 pub const SWITCH_READ_TIME: Duration = Duration::from_secs(2);
 /// How long `adopt switch` waits for clients to resend their scripts.
 pub const SCRIPTS_WAIT_TIME: Duration = Duration::from_secs(10);
-/// How long the proxies go on asking for them, since a script may be called rarely.
-pub const SCRIPTS_ASKING_TIME: Duration = Duration::from_secs(24 * 3_600);
 /// The interval at which `adopt switch` polls.
 pub const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Maximum number of a pending pattern's unseen scripts that are judged once their text is known.

@@ -54,9 +54,7 @@ use crate::drain::Drain;
 use crate::limits::{
     LEFTOVER_BYTES, SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
 };
-use crate::lock::Resource;
 use crate::net::sentinel::FailureLog;
-use crate::protocol::Answer;
 
 /// Why ordinary commands would get `NOAUTH`.
 pub(crate) const LACKS_PASSWORD: &str = "the upstream requires a password, and with `users` or `auth.password` the clients' own \
@@ -336,26 +334,6 @@ impl Upstreams {
     /// Returns the database of a client that has selected none.
     pub(crate) fn default_database(&self) -> u32 {
         self.chosen.borrow().server().map_or(0, |server| server.database)
-    }
-
-    /// Returns those of `keys` that the upstream shows to a client with these `options`, as far as it answers in time.
-    pub(crate) async fn existing(&self, options: &ConnectOptions, keys: Vec<Resource>) -> Vec<Resource> {
-        let mut found = Vec::new();
-        let ask = async {
-            let (_, endpoint) = self.server().await.ok()?;
-            let mut dialled =
-                dial::dial(&endpoint, &self.tcp, self.connect_timeout, options, self.reply_nesting).await.ok()?;
-            for key in keys {
-                match dial::query_internal(&mut dialled.server, &[b"EXISTS", key.as_bytes()]).await.ok()? {
-                    Answer::Integer(0) => {}
-                    Answer::Integer(_) => found.push(key),
-                    _ => return None,
-                }
-            }
-            Some(())
-        };
-        let _ = timeout(self.connect_timeout, ask).await;
-        found
     }
 
     /// Sets the addresses on which the proxy listens, which are never its upstream.

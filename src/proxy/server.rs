@@ -4,8 +4,6 @@
 //! primaries need not be reachable. The proxy accepts clients once each link has made one connection attempt, and
 //! replies `NOQUORUM` until a quorum is available.
 
-pub(crate) mod shards;
-
 use std::future::pending;
 use std::io;
 use std::pin::pin;
@@ -62,9 +60,6 @@ impl Server {
             if is_own_address(&server.address, &addresses, config.connect_timeout).await {
                 return Err(BindError::OwnUpstream(server.address.clone()));
             }
-        }
-        if let Some(address) = shards::find_sharded_upstream(&config).await {
-            return Err(BindError::PendingOnShards(address));
         }
         let run_id =
             SystemEntropy.token_bytes().iter().fold(String::new(), |digits, byte| digits + &format!("{byte:02x}"));
@@ -140,17 +135,16 @@ impl Server {
         let _reports = start_reports(service.for_admin(&config), &primaries, admin);
 
         let mut shutdown = std::pin::pin!(shutdown);
-        tokio::select! {
-            () = prepare(&service, &primaries, &notices, config.connect_timeout) => {}
-            () = &mut shutdown => return Ok(()),
-        }
         let mut tasks = JoinSet::new();
         let replicas = replicas(&config, &service.counters);
         for upstreams in service.upstreams.iter().chain(&replicas) {
             upstreams.set_own_addresses(&addresses);
             tasks.spawn(Arc::clone(upstreams).run_health_checks(drain.clone()));
         }
-        let _adoption = start_adoption(&service);
+        let _adoption = tokio::select! {
+            adoption = prepare(&service, &primaries, &notices, config.connect_timeout) => adoption,
+            () = &mut shutdown => return Ok(()),
+        };
         let services = Services::new(&service, replicas);
         for bound in listeners {
             tasks.spawn(session::accept_loop(services.at(&bound), bound.listener, bound.configured));
@@ -315,11 +309,12 @@ fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Optio
     tasks
 }
 
-/// Waits for what the first client needs. That includes the switches, which the upstream may have lost.
-async fn prepare(service: &Service, primaries: &Primaries, notices: &NoticeListeners, limit: Duration) {
+/// Waits for what the first client needs, and returns the tasks for adopted locks.
+async fn prepare(service: &Service, primaries: &Primaries, notices: &NoticeListeners, limit: Duration) -> JoinSet<()> {
     settle(primaries, notices, limit).await;
-    let _ = timeout(limit, service.switches.read_all()).await;
-    service.switches.warn_of_set_switches();
+    let adoption = start_adoption(service);
+    let _ = timeout(limit, service.switches.update_all()).await;
+    adoption
 }
 
 /// Starts the tasks for adopted locks. A proxy without patterns takes part too, since the others must know of it.
@@ -328,7 +323,6 @@ fn start_adoption(service: &Service) -> JoinSet<()> {
     if let Some(upstreams) = &service.upstreams {
         let clients = Arc::clone(&service.clients);
         tasks.spawn(Arc::clone(upstreams).report_hangs(move || clients.wake_all()));
-        tasks.spawn(Arc::clone(&service.name_checks).run(Arc::clone(upstreams)));
         tasks.spawn(Arc::clone(&service.peers).run());
         tasks.spawn(Arc::clone(&service.switches).run());
         let survey = Arc::clone(&service.survey);
@@ -414,11 +408,6 @@ pub enum BindError {
     /// This address of the upstream leads to one of the proxy's own listeners.
     #[error("upstream: {0} {text}", text = Upstream::IS_THE_PROXY)]
     OwnUpstream(Address),
-    /// A pending lock could not read its switch.
-    #[error(
-        "adopt_pending cannot be used: the upstream {0} has several shards, so a lock cannot read its switch; stop its programs, and use adopt"
-    )]
-    PendingOnShards(Address),
 }
 
 /// A listening socket, with the address that it is actually bound to and its entry in the `listen` configuration.

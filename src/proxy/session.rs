@@ -51,7 +51,7 @@ use self::protection::Origin;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
 pub use self::service::{ServerInfo, Service};
 use self::session_locks::{HeldLocks, SessionLocks};
-use self::upstream::{Received, RelayEvent, RelayStep, SessionView, UpstreamRelay};
+use self::upstream::{Received, RelayEvent, RelayStep, SessionView, UpstreamLink, UpstreamRelay};
 use self::users::UserUpdates;
 use crate::command::table::LocalCommand;
 use crate::command::{CommandError, LockCommand, Resources};
@@ -196,12 +196,13 @@ impl Session {
             while let Some(queued) = self.next_startable() {
                 let is_adopted = matches!(queued.command, LockCommand::Adopted(_));
                 let turn = if is_adopted { self.replies.turn(queued.reply) } else { None };
+                let link = self.link_for(&queued.command);
                 let Self { service, connection, presence, .. } = &*self;
                 let lock_session = self.locks.lock_session();
                 if queued.command.waits() {
                     commands.push_waiting(queued.wait_in_queue(service, connection, presence, lock_session));
                 } else {
-                    commands.push(queued.execute(service, connection, presence, lock_session, turn));
+                    commands.push(queued.execute(service, connection, presence, lock_session, turn, link));
                 }
             }
             self.relay();
@@ -278,7 +279,6 @@ impl Session {
                 self.locks.record_activity();
                 if let Some(relay) = &mut self.relay {
                     relay.clear_connect_error();
-                    relay.note_input();
                 }
             }
             Err(error) => self.lose(&error),
@@ -484,18 +484,6 @@ impl Session {
         match &mut command {
             LockCommand::Rbreak(command) => command.client = self.connection.client().named(),
             LockCommand::ApplyPrimaries(command) => command.client = self.connection.client().named(),
-            LockCommand::Switch(change) => {
-                if let Some(relay) = &mut self.relay {
-                    relay.relay_switch(change, &self.service, &self.connection);
-                }
-            }
-            LockCommand::Adopted(command) => {
-                if let Some(relay) = &mut self.relay {
-                    relay.check_names(command.codes(), &self.service, now);
-                    relay.relay_renewals(command, &self.service, &self.connection);
-                    relay.relay_pending(command, &self.service, &self.connection);
-                }
-            }
             _ => {}
         }
         self.service.log_once.note(&command, self.connection.client());
@@ -529,6 +517,13 @@ impl Session {
         }
     }
 
+    /// Returns the link to the upstream for a command that may concern an adopted lock.
+    fn link_for(&mut self, command: &LockCommand) -> Option<UpstreamLink> {
+        use LockCommand::{Adopted, Rbreak, Rinspect, Rlocks, Switch};
+        let may_ask = matches!(command, Adopted(_) | Rbreak(_) | Rinspect(_) | Rlocks(_) | Switch(_));
+        self.relay.as_mut().filter(|_| may_ask && self.service.adopt.is_some()).map(|relay| relay.link())
+    }
+
     /// Returns the next lock command that may start.
     fn next_startable(&mut self) -> Option<QueuedCommand> {
         while let Some(queued) = self.startable.pop_front() {
@@ -548,10 +543,12 @@ impl Session {
     }
 
     fn finish(&mut self, mut completed: CompletedCommand) {
-        if let Some(reply) = completed.adopted()
-            && let Some(relay) = &mut self.relay
-        {
-            relay.defer(reply.take_deferred(), &self.service, &self.connection);
+        if let Some(relay) = &mut self.relay {
+            // A shadow must be gone before the lock's waiters are woken.
+            relay.send_linked(&self.connection);
+            if let Some(reply) = completed.adopted() {
+                relay.defer(reply.take_deferred(), &self.service, &self.connection);
+            }
         }
 
         self.in_flight -= 1;
@@ -589,6 +586,7 @@ impl Session {
     /// Sends pending requests to the upstream and receives its replies.
     fn relay(&mut self) {
         let Some((relay, client, view)) = self.relay_parts() else { return };
+        relay.send_linked(view.connection);
         relay.send(client, view.service);
         let received = relay.receive(client, view.service);
         if received == Received::Bytes {

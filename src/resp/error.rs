@@ -193,6 +193,19 @@ pub enum CommandError {
         "ERR a request with several keys and more than {0} bytes is not passed on while the proxy's setting `adopt` makes some keys locks"
     )]
     AdoptedKeysUnseen(usize),
+    /// Another database has claimed the pattern of an adopted key.
+    #[error(
+        "ERR the proxy's setting `adopt` makes '{key}' a lock of database {database}, which uses its pattern: keep a pattern's locks in one database"
+    )]
+    AdoptedDatabase {
+        /// The lock key on which the command was refused.
+        key: String,
+        /// The database that has the pattern.
+        database: u32,
+    },
+    /// The upstream has answered the guard of an adopted lock with this error.
+    #[error("{0}; the proxy's setting `adopt` runs a script on this key on the upstream, as this user")]
+    AdoptedGuard(String),
     /// A client asks for a cluster's nodes. It begins as on a standalone Redis, so that clients which probe fall back.
     #[error(
         "ERR This instance has cluster support disabled by the proxy's setting `adopt`, since a cluster client would lock on the nodes: use a plain client for locks, and give a cluster client the nodes' addresses"
@@ -338,6 +351,10 @@ impl CommandError {
                 "declare in `adopt_scripts` what the script does, or leave the key out of `adopt`"
             }
             Self::AdoptedData(_) => "save data with a separate command, or leave the key out of `adopt`",
+            Self::AdoptedDatabase { .. } => "give each database's locks a pattern of their own",
+            Self::AdoptedGuard(_) => {
+                "if this user may lock, allow it EVAL, EVALSHA, TYPE, TIME, PTTL, PEXPIRE, GET, SET, HGET, HSET and DEL on the upstream"
+            }
             Self::AdoptedHash(..) => HASH_REMEDY,
             Self::AdoptedMark(_) => "begin the value with other bytes, or leave the key out of `adopt`",
             Self::AdoptedType { remedy, .. } => remedy,

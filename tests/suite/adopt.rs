@@ -20,6 +20,7 @@ mod peers;
 mod refusals;
 mod replies;
 mod scripts;
+mod shadows;
 mod side_by_side;
 mod stalls;
 mod transactions;
@@ -30,7 +31,12 @@ const RELEASE: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.ca
 
 /// Options for a proxy that adopts `lock:*` on these primaries, and relays the rest to `upstream`.
 fn adopting<A: Into<String>>(primaries: impl IntoIterator<Item = A>, upstream: &Server) -> ProxyOptions {
-    patient(primaries).argument("--upstream").argument(upstream.address()).set("adopt", "lock:*")
+    patient(primaries).argument("--upstream").argument(upstream.address()).set("adopt", pattern_for(upstream))
+}
+
+/// Returns a spelling of `lock:*` that is this upstream's own, since tests that share primaries would share a pattern's mark.
+fn pattern_for(upstream: &Server) -> String {
+    format!("lock[:{}]*", upstream.port())
 }
 
 /// A test fixture: a proxy, an upstream server of its own, and primaries that are shared with other tests.

@@ -249,11 +249,14 @@ async fn a_clock_step_still_holds_grants_back() {
 async fn a_pending_pattern_stays_switched() {
     for scene in Scene::all("switch") {
         let mut set = Opened::new(scene).await;
+        // A move whose switch is only on the upstream must be finished with the upgrade.
+        let mut setting = "adopt";
         if set.fleet[0].exists("redlock-proxy:fence:redlock-proxy:watched:redlock-proxy:switch:lock:*").await {
             // The copy on the primaries must suffice.
             set.fleet[3].flushall().await;
+            setting = "adopt_pending";
         }
-        let proxy = start(set.options().set("adopt_pending", "lock:*")).await;
+        let proxy = start(set.options().set(setting, "lock:*")).await;
         assert_locks_go_on(&proxy, &set.scene).await;
     }
 }

@@ -21,6 +21,7 @@
 //! | `watch` | tells the watchers of a free key that it was taken |
 //! | `expiry` | makes the records outlive what the client was promised |
 //! | `switch` | stores the switch of a pending pattern |
+//! | `flags` | stores facts about a pattern that end by themselves |
 //! | `key_queue` | serializes this proxy's proposals for one key |
 //!
 //! docs/protocol.md, "Adopted locks", has the histories that rule out simpler designs.
@@ -29,6 +30,7 @@ mod age;
 mod doubt;
 mod ending;
 mod expiry;
+mod flags;
 mod key_queue;
 mod last_write;
 mod minority;
@@ -55,6 +57,7 @@ use self::age::AgeQueries;
 use self::doubt::Doubt;
 pub use self::expiry::AdoptedLock;
 use self::expiry::{Prolonged, about_to_expire};
+pub use self::flags::{FLAG_LABELS, Flag};
 use self::key_queue::{KeyGuard, KeyQueues};
 use self::last_write::LastWrite;
 use self::minority::Candidates;
@@ -99,6 +102,8 @@ pub struct Served {
     pub evaluated: Evaluated,
     /// The lock that the command acquired or renewed, or `None` if it did neither.
     pub lock: Option<AdoptedLock>,
+    /// The ID of the grant that the command has taken, changed or released, if that is known.
+    pub grant: Option<Bytes>,
 }
 
 /// Why a command, transaction or script on an adopted lock failed instead of producing its normal reply.
@@ -115,6 +120,8 @@ pub enum Unserved {
     Later(&'static str),
     /// The transaction was aborted because the lock key has changed since WATCH.
     Aborted,
+    /// The lock is free, and the code [may not take it](LockCode::may_begin) on the primaries.
+    Free,
 }
 
 impl From<CommandError> for Unserved {
@@ -350,6 +357,9 @@ impl<'a> Execution<'a> {
         {
             return Ok(Some(served));
         }
+        if !self.code.may_begin {
+            return Ok(None);
+        }
         let Ok(on_own) = self.evaluate(Some(&HeldKey::by_value(value.clone(), 0))) else { return Ok(None) };
         // Code that tells a renewal from a take is probably sent by the holder.
         if on_own.change != KeyChange::Nothing && on_own.replies != on_free.replies {
@@ -432,6 +442,9 @@ impl<'a> Execution<'a> {
         }
         let evaluated = self.evaluate(None)?;
         if matches!(evaluated.change, KeyChange::Take(..)) {
+            if !self.code.may_begin {
+                return Err(Unserved::Free);
+            }
             self.join_race();
         }
         if self.taking.has_attempted && evaluated.change != KeyChange::Nothing {
@@ -466,7 +479,10 @@ impl<'a> Execution<'a> {
             let mut split = None;
             if has_turn || !self.coordinator.meets_race(&request.acquire, self.client) {
                 split = match self.coordinator.take_adopted(&request, is_first, self.client).await? {
-                    TakeOutcome::Granted(lock) => return Ok(Some(Served { evaluated, lock })),
+                    TakeOutcome::Granted(lock) => {
+                        let grant = lock.as_ref().map(|lock| Token::grant_in(lock.record().as_bytes()));
+                        return Ok(Some(Served { grant: grant.map(Bytes::copy_from_slice), evaluated, lock }));
+                    }
                     TakeOutcome::Held(holder) => {
                         return Ok(self.taking.refusal.take().or_else(|| self.lose_to(holder)).and_then(unchanged));
                     }
@@ -641,7 +657,8 @@ impl<'a> Execution<'a> {
                 } else if let Some(lock) = &lock {
                     self.coordinator.note_rewrite(resource, (record, lock.record()), lock.confirmed(), self.client);
                 }
-                Ok(evaluated.map(|evaluated| Served { evaluated, lock }))
+                let grant = Some(Bytes::copy_from_slice(previous.grant()));
+                Ok(evaluated.map(|evaluated| Served { evaluated, lock, grant }))
             }
             Proposed::Refused(members) => {
                 self.read_only = members;
@@ -841,5 +858,5 @@ impl<'a> Execution<'a> {
 /// Wraps the result of a command that neither acquired nor renewed a lock.
 #[expect(clippy::unnecessary_wraps, reason = "it is the value of a `Tried`")]
 fn unchanged(evaluated: Evaluated) -> Option<Served> {
-    Some(Served { evaluated, lock: None })
+    Some(Served { evaluated, lock: None, grant: None })
 }

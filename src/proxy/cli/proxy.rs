@@ -71,22 +71,6 @@ impl Proxy {
     /// Sends a command and waits up to `time_limit` for the reply. An error reply is returned as `Err`.
     pub(super) async fn ask(&mut self, words: &[&[u8]], time_limit: Duration) -> io::Result<Answer> {
         encode_request(words, &mut self.0.output);
-        self.answer_to(words, time_limit).await
-    }
-
-    /// Like [`Self::ask`] for a pipeline. It fails with the first error.
-    pub(super) async fn ask_all(&mut self, commands: &[Vec<&[u8]>], time_limit: Duration) -> io::Result<Vec<Answer>> {
-        for words in commands {
-            encode_request(words, &mut self.0.output);
-        }
-        let mut answers = Vec::new();
-        for words in commands {
-            answers.push(self.answer_to(words, time_limit).await?);
-        }
-        Ok(answers)
-    }
-
-    async fn answer_to(&mut self, words: &[&[u8]], time_limit: Duration) -> io::Result<Answer> {
         match within(time_limit, self.0.answer_to(words)).await? {
             Answer::Error(error) => Err(io::Error::other(printable(&error))),
             answer => Ok(answer),

@@ -3,13 +3,11 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::Shared;
 pub use redlock_adopt::*;
-use tokio::sync::oneshot;
 
 use super::relayed::KeyPositions;
 use super::{CommandError, Resources, integer};
+use crate::lock::Resource;
 use crate::protocol::{NextWord, Words};
 
 /// Maximum length in bytes of a word that is read while a request is searched for keys, other than a key itself: the
@@ -27,67 +25,37 @@ pub enum Adopted {
     /// The request is the `EXEC` of a transaction on locks. Holds the queued commands grouped by lock, and the source
     /// of each element of the reply array.
     Transaction(Vec<LockCode>, Vec<ExecElement>),
-    /// A call of Redisson's watchdog, and the upstream's reply for its locks that are not adopted.
-    Renewals(Renewals, UpstreamReply),
-    /// A request that has been sent to the upstream first, with the reply for each of its locks that is pending.
-    Pending(Box<Adopted>, Vec<Option<UpstreamReply>>),
+    /// A call of Redisson's watchdog.
+    Renewals(Renewals),
 }
 
-/// A request to set or to clear the switch of a pattern.
+/// A step of `adopt switch` or `adopt clear`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SwitchChange {
-    pub pattern: Bytes,
-    pub is_set: bool,
-    /// The primaries follow only if the upstream has let the client make the same change.
-    pub(crate) upstream: UpstreamReply,
+    pub pattern: Resource,
+    pub action: SwitchAction,
+}
+
+/// What a [`SwitchChange`] does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SwitchAction {
+    /// Has the proxies answer one call of each unseen script with `NOSCRIPT`.
+    Scripts,
+    Switch,
+    Clear,
 }
 
 impl SwitchChange {
     pub(crate) fn parse(pattern: &[u8], action: &[u8], longest: usize) -> Result<Self, CommandError> {
-        let is_set = action.eq_ignore_ascii_case(b"switch");
-        if !is_set && !action.eq_ignore_ascii_case(b"clear") {
-            return Err(CommandError::Syntax);
-        }
-        if pattern.len() > longest {
-            return Err(CommandError::KeyTooLong(longest));
-        }
-        Ok(Self { pattern: Bytes::copy_from_slice(pattern), is_set, upstream: UpstreamReply::default() })
-    }
-
-    pub(crate) fn for_upstream(&self) -> Vec<Bytes> {
-        let key = switch_key(&self.pattern);
-        if self.is_set { vec!["SET".into(), key, "1".into()] } else { vec!["DEL".into(), key] }
+        let action = match &action.to_ascii_lowercase()[..] {
+            b"scripts" => SwitchAction::Scripts,
+            b"switch" => SwitchAction::Switch,
+            b"clear" => SwitchAction::Clear,
+            _ => return Err(CommandError::Syntax),
+        };
+        Ok(Self { pattern: Resource::new(pattern, longest)?, action })
     }
 }
-
-/// The encoded reply that the upstream will give to a request of the proxy.
-#[derive(Debug, Clone, Default)]
-pub struct UpstreamReply(Option<Shared<oneshot::Receiver<Bytes>>>);
-
-impl UpstreamReply {
-    /// Returns the sender of the reply that this value then waits for.
-    pub(crate) fn expect(&mut self) -> oneshot::Sender<Bytes> {
-        let (sender, receiver) = oneshot::channel();
-        self.0 = Some(receiver.shared());
-        sender
-    }
-
-    /// Waits for the reply. Returns `None` if none will come.
-    pub(crate) async fn get(self) -> Option<Bytes> {
-        self.0?.await.ok()
-    }
-}
-
-impl PartialEq for UpstreamReply {
-    fn eq(&self, other: &Self) -> bool {
-        match (&self.0, &other.0) {
-            (Some(one), Some(other)) => one.ptr_eq(other),
-            (one, other) => one.is_none() && other.is_none(),
-        }
-    }
-}
-
-impl Eq for UpstreamReply {}
 
 /// The source of one element of the `EXEC` reply, for a transaction that includes commands on locks. The commands are
 /// grouped by lock, and each group yields a list of replies that is consumed in order.
@@ -112,7 +80,6 @@ impl Adopted {
             Self::Several(codes) => codes.first().map_or("del", |code| code.name),
             Self::Transaction(..) => "exec",
             Self::Renewals(..) => "eval",
-            Self::Pending(request, _) => request.name(),
         }
     }
 
@@ -121,8 +88,7 @@ impl Adopted {
         match self {
             Self::Alone(code) => std::slice::from_ref(code),
             Self::Several(codes) | Self::Transaction(codes, _) => codes,
-            Self::Renewals(renewals, _) => &renewals.adopted,
-            Self::Pending(request, _) => request.codes(),
+            Self::Renewals(renewals) => &renewals.adopted,
         }
     }
 
@@ -140,9 +106,6 @@ impl Adopted {
     /// Returns whether the request would acquire its lock if that were free. Such requests are dropped once
     /// their client is gone. Always false for an `EXEC`, since its transaction has already begun.
     pub fn takes(&self) -> bool {
-        if let Self::Pending(request, _) = self {
-            return request.takes();
-        }
         let Self::Alone(code) = self else { return false };
         matches!(code.evaluate(None, Some(0)), Ok(Evaluated { change: KeyChange::Take(..), .. }))
     }

@@ -37,17 +37,20 @@ impl Values {
             }
         }
         if pending.iter().any(|pattern| patterns.contains(pattern)) {
-            self.report(
-                &keys::ADOPT_PENDING,
-                "has a pattern that is also in `adopt`, which would ignore its locks on the upstream; keep one",
-            );
+            self.report(&keys::ADOPT_PENDING, "has a pattern that is also in `adopt`; keep one");
         }
         if patterns.is_empty() && pending.is_empty() && !scripts.is_empty() {
             self.warn(&keys::ADOPT_SCRIPTS, "does nothing without `adopt`");
         }
         let may_overwrite = self.boolean(&keys::ADOPT_OVERWRITE);
+        let has_shadows = self.boolean(&keys::ADOPT_SHADOWS);
+        if !has_shadows && !pending.is_empty() {
+            self.report(&keys::ADOPT_SHADOWS, "must be true while locks move with `adopt_pending`");
+        }
+
         let mut adopt = Adopt::with_pending(patterns, pending, scripts)?;
         adopt.protects_holder = !may_overwrite;
+        adopt.has_shadows = has_shadows;
         Some(Arc::new(adopt))
     }
 

@@ -287,6 +287,9 @@ keys! {
     ADOPT_OVERWRITE: Boolean = "adopt_overwrite", "", Boolean(true),
         "Whether a different value may replace the holder's on an adopted lock, as on Redis. If false, SET XX returns \
          null instead, and other overwrites are rejected.";
+    ADOPT_SHADOWS: Boolean = "adopt_shadows", "", Boolean(true),
+        "Whether an adopted lock also occupies its key on the upstream. False is faster, but ignores the upstream's locks, \
+         databases and ACL, so it is safe only if nothing else locks there.";
     SET_NAME: Special = "set_name", "", Special(Kind::SetName(limits::SET_NAME_DEFAULT)),
         "The name of this set, the same on every proxy. A primary that stores another name does not vote.";
     QUORUM: Special = "quorum", "primaries", Special(Kind::Quorum),

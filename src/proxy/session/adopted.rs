@@ -1,11 +1,16 @@
-//! Runs lock code on adopted keys through the coordinator, and builds the reply that a single server would send.
+//! Runs lock code on adopted keys, and builds the reply that a single server would send.
+//!
+//! `placing` finds where a lock lives, with the `guard`. `switches` decides where a pattern's new locks begin, from what the
+//! `peers` say, and `marks` and `claims` keep other facts about it. `rehearsals` and `report` serve `adopt switch`.
 
-mod names;
+mod claims;
+pub(super) mod guard;
+mod marks;
 mod peers;
-pub(super) mod pending;
+mod placing;
 mod probe;
+mod rehearsals;
 pub(super) mod report;
-mod setnx;
 mod switches;
 mod watchdog;
 
@@ -17,17 +22,17 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
-use tokio::time::Instant;
 
-pub(super) use self::names::NameChecks;
 pub(super) use self::peers::Peers;
 pub(super) use self::probe::UpstreamProbe;
-pub(super) use self::setnx::SetnxLocks;
+pub(super) use self::rehearsals::Rehearsals;
 pub(super) use self::switches::Switches;
 use super::Service;
 use super::lock_commands::LockReply;
 use super::reply_queue::{ReplyId, Settled, Turn};
-use crate::command::adopt::{Adopted, CountChange, DeferredWrite, ExecElement, KeyChange, LockCode, UpstreamReply};
+use super::upstream::UpstreamLink;
+use crate::command::CommandError;
+use crate::command::adopt::{Adopted, CountChange, DeferredWrite, ExecElement, KeyChange, LockCode, shown};
 use crate::coordinator::{AdoptedLock, ClientPresence, Grant, NoQuorum, Served, Unserved};
 use crate::lock::Moment;
 use crate::protocol::Reply;
@@ -195,29 +200,19 @@ fn failure(reason: impl Display, may_be_resent: bool) -> Reply {
 /// Runs a command or transaction on adopted locks against the primaries, and returns its outcome. Its locks are
 /// processed concurrently.
 pub(super) async fn run(
-    mut command: Adopted,
+    command: Adopted,
     service: Arc<Service>,
     presence: Arc<ClientPresence>,
     turn: Option<Turn>,
+    link: Option<UpstreamLink>,
 ) -> Settled<LockReply> {
-    let mut pending = Vec::new().into_iter();
-    let (shape, codes) = loop {
-        break match command {
-            Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
-            Adopted::Several(codes) => (ReplyShape::Command(ExecElement::Sum((0..codes.len()).collect())), codes),
-            Adopted::Transaction(codes, elements) => (ReplyShape::Exec(elements), codes),
-            Adopted::Renewals(renewals, upstream) => {
-                return Settled::Reply(Box::pin(watchdog::renew(renewals, upstream, pending, service)).await);
-            }
-            Adopted::Pending(request, replies) => {
-                command = *request;
-                pending = replies.into_iter();
-                continue;
-            }
-        };
+    let (shape, codes) = match command {
+        Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
+        Adopted::Several(codes) => (ReplyShape::Command(ExecElement::Sum((0..codes.len()).collect())), codes),
+        Adopted::Transaction(codes, elements) => (ReplyShape::Exec(elements), codes),
+        Adopted::Renewals(renewals) => return Settled::Reply(Box::pin(watchdog::renew(renewals, link, service)).await),
     };
-    let mut outcomes =
-        join_all(codes.iter().map(|code| serve(code, pending.next().flatten(), &service, &presence))).await;
+    let mut outcomes = join_all(codes.iter().map(|code| serve(code, link.as_ref(), &service, &presence))).await;
     if turn.is_some() || outcomes.len() > 1 {
         let turn = OptionFuture::from(turn).shared();
         join_all(outcomes.iter_mut().map(|outcome| outcome.keep_until(turn.clone(), &service))).await;
@@ -231,38 +226,49 @@ pub(super) async fn run(
 
 async fn serve(
     code: &LockCode,
-    pending: Option<UpstreamReply>,
+    link: Option<&UpstreamLink>,
     service: &Service,
     presence: &Arc<ClientPresence>,
 ) -> KeyOutcome {
-    if let Some(reply) = pending
-        && let Some(replies) = Box::pin(pending::outcome(code, reply, service, presence)).await
-    {
-        return KeyOutcome::unchanged(replies);
+    let has_shadows = service.adopt.as_ref().is_some_and(|adopt| adopt.has_shadows);
+    if let Some(link) = link.filter(|_| has_shadows) {
+        return placing::serve(code, link, service, presence).await;
     }
-    let counters = &service.counters;
+
+    // A lock without an expiry can live only on the upstream.
+    let restricted = code.takes_without_expiry(service.coordinator.wall_clock_ms()).then(|| code.without_beginning());
     let max_ttl = service.command_limits().max_ttl;
-    let started = Instant::now();
+    let served = service.coordinator.serve(restricted.as_ref().unwrap_or(code), max_ttl, presence).await;
+    on_primaries(code, served, service).unwrap_or_else(|| {
+        let error = CommandError::AdoptedNoExpiry(shown(code.resource.as_bytes()));
+        service.report_refused(None, code.name, code.resource.as_bytes(), &error);
+        KeyOutcome::unchanged(Err(error.into()))
+    })
+}
+
+/// Counts the result of `code` on the primaries, and returns its outcome. Returns `None` if it has found the lock free, and
+/// may not take it there.
+fn on_primaries(code: &LockCode, served: Result<Served, Unserved>, service: &Service) -> Option<KeyOutcome> {
+    let counters = &service.counters;
     let no_quorum = |reason: NoQuorum, may_be_resent| {
         counters.adopted_noquorum.increment();
         failure(reason, may_be_resent)
     };
-    let reply = match service.coordinator.serve(code, max_ttl, presence).await {
-        Ok(Served { evaluated, lock }) => {
+    let reply = match served {
+        Ok(Served { evaluated, lock, .. }) => {
             counters.adopted_commands.increment();
             if evaluated.replaces_holder {
                 service.report_overwrite(code.resource.as_bytes());
             }
-            let lifetime = lock.as_ref().map(AdoptedLock::asked).unwrap_or_default();
-            service.setnx_locks.note(&code.resource, &evaluated.change, started, lifetime, max_ttl);
-            return KeyOutcome {
+            return Some(KeyOutcome {
                 replies: Ok(evaluated.replies),
                 change: evaluated.change,
                 is_repeatable: evaluated.count_change != Some(CountChange::Unlatched),
                 lock,
                 deferred: evaluated.deferred,
-            };
+            });
         }
+        Err(Unserved::Free) => return None,
         Err(Unserved::Aborted) => {
             counters.adopted_commands.increment();
             Reply::NullArray
@@ -275,5 +281,5 @@ async fn serve(
         Err(Unserved::Unrepeatable(reason)) => no_quorum(reason, false),
         Err(Unserved::Later(reason)) => failure(reason, code.may_be_resent()),
     };
-    KeyOutcome::unchanged(Err(reply))
+    Some(KeyOutcome::unchanged(Err(reply)))
 }

@@ -8,6 +8,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::timeout;
 
 use super::Service;
+use super::adopted::guard;
+use super::upstream::UpstreamLink;
 use crate::command::{GrantDetails, HeldLock, Rlocks, glob};
 use crate::config::User;
 use crate::coordinator::{ClientPresence, LockHolder, NoQuorum};
@@ -21,6 +23,8 @@ struct Listing<'a> {
     service: &'a Arc<Service>,
     client: &'a ClientPresence,
     user: Option<&'a User>,
+    /// Where the upstream is asked whether the client may see an adopted lock.
+    link: Option<&'a UpstreamLink>,
     locks: Vec<HeldLock>,
     names: HashSet<Bytes>,
     /// Number of locks that may still be added to the `RLOCKS` reply. The field `bytes` has the corresponding budget
@@ -51,10 +55,11 @@ impl From<NoVoteReason> for ListError {
 pub(super) async fn list(
     command: Rlocks,
     user: Option<&User>,
+    link: Option<&UpstreamLink>,
     service: &Arc<Service>,
     client: &ClientPresence,
 ) -> Reply {
-    let mut listing = Listing::new(command.count, user, service, client);
+    let mut listing = Listing { link, ..Listing::new(command.count, user, service, client) };
     match listing.fill(&command).await {
         Ok(()) => Rlocks::found(listing.locks),
         Err(error) => Reply::Error(error.into()),
@@ -81,6 +86,7 @@ impl<'a> Listing<'a> {
             service,
             client,
             user,
+            link: None,
             locks: Vec::new(),
             names: HashSet::new(),
             remaining_count: count,
@@ -159,7 +165,8 @@ impl<'a> Listing<'a> {
                 unseen.filter_map(|name| Resource::of_record(name, longest).ok()).filter(&is_wanted).collect();
             let service = self.service;
             let client = self.client;
-            let reads = stream::iter(resources).map(|name| read_holders(service, client, command, name));
+            let link = self.link;
+            let reads = stream::iter(resources).map(|name| read_holders(service, client, link, command, name));
             let mut found = reads.buffer_unordered(CONCURRENT_INSPECTIONS);
             while !self.is_full()
                 && let Some((name, locks)) = found.try_next().await.map_err(ListError::Holders)?
@@ -184,9 +191,14 @@ impl<'a> Listing<'a> {
 async fn read_holders(
     service: &Arc<Service>,
     client: &ClientPresence,
+    link: Option<&UpstreamLink>,
     command: &Rlocks,
     name: Resource,
 ) -> Result<(Resource, Vec<HeldLock>), NoQuorum> {
+    if guard::check_read(&name, link, service).await.is_err() {
+        return Ok((name, Vec::new()));
+    }
+
     service.coordinator.admit_listing(client, &name).await?;
     let found = service.coordinator.known_holders_of(&name).await;
     let Some(mode) = found.mode else { return Ok((name, Vec::new())) };

@@ -13,10 +13,11 @@ use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
-use super::adopted::AdoptedReply;
+use super::adopted::{AdoptedReply, guard};
 use super::operators::{apply_primaries, break_lock};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
+use super::upstream::UpstreamLink;
 use super::{Service, adopted, listing, operators};
 use crate::command::adopt::{Adopted, KeyChange};
 use crate::command::{
@@ -179,7 +180,7 @@ impl QueuedCommand {
         let timer = timer(&command, read_at);
         let LockCommand::Rlock(Rlock { resource, ttl, options }) = command else {
             let queued = Self { reply, command, read_at };
-            return Box::pin(queued.execute(service, connection, presence, lock_session, None));
+            return Box::pin(queued.execute(service, connection, presence, lock_session, None, None));
         };
         let resources = Resources::One(resource.clone());
         let completed = move |settled| CompletedCommand {
@@ -213,6 +214,7 @@ impl QueuedCommand {
         presence: &Arc<ClientPresence>,
         lock_session: Option<Arc<LockSession>>,
         turn: Option<Turn>,
+        link: Option<UpstreamLink>,
     ) -> impl Future<Output = CompletedCommand> + Send + use<> {
         let Self { reply, command, read_at } = self;
         let resources = command.resources();
@@ -238,11 +240,11 @@ impl QueuedCommand {
                     )),
                     LockCommand::Rextend(command) => Box::pin(extend(command, coordinator, presence, lock_session)),
                     LockCommand::Adopted(command) => {
-                        Box::pin(run_adopted(*command, read_at, Arc::clone(service), presence, turn))
+                        Box::pin(run_adopted(*command, read_at, Arc::clone(service), presence, turn, link))
                     }
                     command => {
                         let user = connection.user().filter(|_| connection.has_users()).cloned();
-                        Box::pin(run(command, read_at, Arc::clone(service), user, presence, lock_session))
+                        Box::pin(run(command, read_at, Arc::clone(service), user, presence, lock_session, link))
                     }
                 };
                 Either::Right(run)
@@ -341,6 +343,7 @@ async fn run(
     user: Option<Arc<User>>,
     presence: Arc<ClientPresence>,
     lock_session: Option<Arc<LockSession>>,
+    link: Option<UpstreamLink>,
 ) -> Settled<LockReply> {
     let coordinator = Arc::clone(&service.coordinator);
     let user = user.as_deref();
@@ -367,41 +370,59 @@ async fn run(
                 ExtendedSeveral::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
             }
         }
-        LockCommand::Rinspect(Rinspect { resource }) => {
-            if let Err(reason) = coordinator.admit_read(&presence, &resource).await {
-                return Settled::Reply(no_quorum_reply(reason));
-            }
-            let waiters = coordinator.waiters(&resource);
-            let all_waiters = coordinator.all_waiters(&resource);
-            let found = Arc::clone(&coordinator).inspect(resource, &presence).await;
-            let primaries = found.addresses.iter().map(|(node, address)| (*node, address.as_str()));
-            let holder = found.holders.first();
-            let lock = FoundLock {
-                state: found.state,
-                mode: found.mode,
-                holders: found.count,
-                holder: holder.map(|holder| (&*holder.token, holder.remaining)),
-                session: holder.and_then(|holder| service.client_name(holder.client)),
-                waiters,
-                all_waiters,
-                inspect: &found.inspect,
-                is_incomplete: found.is_incomplete,
-            };
-            Settled::Reply(Rinspect::found(lock, primaries))
+        LockCommand::Rinspect(command) => Settled::Reply(inspect(command, link.as_ref(), &service, &presence).await),
+        LockCommand::Rlocks(command) => {
+            Settled::Reply(listing::list(command, user, link.as_ref(), &service, &presence).await)
         }
-        LockCommand::Rlocks(command) => Settled::Reply(listing::list(command, user, &service, &presence).await),
         LockCommand::Adoption(pattern) => Settled::Reply(adopted::report::report(pattern, user, &service).await),
-        LockCommand::Switch(change) => Settled::Reply(service.switches.change(*change).await),
+        LockCommand::Switch(change) => Settled::Reply(adopted::report::change(*change, link.as_ref(), &service).await),
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
-        LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
+        LockCommand::Rbreak(command) => {
+            Settled::Reply(match guard::check_deletion(&command.resource, link.as_ref(), &service).await {
+                Ok(()) => break_lock(command, user, coordinator, &presence).await,
+                Err(refusal) => refusal,
+            })
+        }
         LockCommand::CheckPrimaries => Settled::Reply(operators::check_primaries(&service).await),
         LockCommand::ApplyPrimaries(command) => {
             Settled::Reply(apply_primaries(&command, user, &service, &presence).await)
         }
-        LockCommand::Adopted(command) => run_adopted(*command, read_at, service, presence, None).await,
+        LockCommand::Adopted(command) => run_adopted(*command, read_at, service, presence, None, link).await,
         // The session answers RPRIMARIES from local state, so it never gets here.
         LockCommand::Rprimaries => Settled::Reply(Reply::NullArray),
     }
+}
+
+async fn inspect(
+    Rinspect { resource }: Rinspect,
+    link: Option<&UpstreamLink>,
+    service: &Service,
+    presence: &Arc<ClientPresence>,
+) -> Reply {
+    let coordinator = &service.coordinator;
+    if let Err(refusal) = guard::check_read(&resource, link, service).await {
+        return refusal;
+    }
+    if let Err(reason) = coordinator.admit_read(presence, &resource).await {
+        return no_quorum_reply(reason);
+    }
+    let waiters = coordinator.waiters(&resource);
+    let all_waiters = coordinator.all_waiters(&resource);
+    let found = Arc::clone(coordinator).inspect(resource, presence).await;
+    let primaries = found.addresses.iter().map(|(node, address)| (*node, address.as_str()));
+    let holder = found.holders.first();
+    let lock = FoundLock {
+        state: found.state,
+        mode: found.mode,
+        holders: found.count,
+        holder: holder.map(|holder| (&*holder.token, holder.remaining)),
+        session: holder.and_then(|holder| service.client_name(holder.client)),
+        waiters,
+        all_waiters,
+        inspect: &found.inspect,
+        is_incomplete: found.is_incomplete,
+    };
+    Rinspect::found(lock, primaries)
 }
 
 /// Runs a request on adopted locks, and records its duration. Whether a script acquires, extends or releases is known
@@ -412,10 +433,11 @@ async fn run_adopted(
     service: Arc<Service>,
     presence: Arc<ClientPresence>,
     turn: Option<Turn>,
+    link: Option<UpstreamLink>,
 ) -> Settled<LockReply> {
     // A copy costs less than the evaluation that `takes` needs.
     let alone = matches!(command, Adopted::Alone(_)).then(|| command.clone());
-    let settled = adopted::run(command, Arc::clone(&service), presence, turn).await;
+    let settled = adopted::run(command, Arc::clone(&service), presence, turn, link).await;
     let op_of = |(change, _): (&KeyChange, _)| match change {
         KeyChange::Take(..) => Some(LockOp::Acquire),
         KeyChange::Renew(_) | KeyChange::Overwrite(..) => Some(LockOp::Extend),

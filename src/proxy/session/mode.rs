@@ -228,11 +228,6 @@ impl Mode {
         self.phase = Phase::Normal;
     }
 
-    /// Records that the upstream has accepted a `MULTI` of the proxy's own.
-    pub(super) fn began(&mut self) {
-        self.phase = Phase::Transaction(Transaction::default());
-    }
-
     /// Records that the proxy has sent an `ECHO` to consume the client's pending `CLIENT REPLY SKIP`. That is needed
     /// when the command whose reply was to be skipped is not forwarded to the upstream.
     pub(super) fn skipped(&mut self) {

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
-use super::adopted::{NameChecks, Peers, SetnxLocks, Switches, UpstreamProbe};
+use super::adopted::{Peers, Rehearsals, Switches, UpstreamProbe};
 use super::objections::Objections;
 use super::upstream::Unblocker;
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::clock::Clock;
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Cause, Idiom, RelayedLock, ScriptDigest, ScriptTexts, Survey, shown};
+use crate::command::adopt::{Adopt, Idiom, ScriptDigest, ScriptTexts, Survey, shown};
 use crate::command::{CommandLimits, LockCommand};
 use crate::config::{Config, Limits, Tcp, Users};
 use crate::coordinator::Coordinator;
@@ -75,10 +75,9 @@ pub struct Service {
     pub(super) scripts: Arc<ScriptTexts>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) objections: Arc<Objections>,
-    pub(crate) name_checks: Arc<NameChecks>,
     pub(crate) survey: Arc<Survey>,
     pub(crate) switches: Arc<Switches>,
-    pub(super) setnx_locks: Arc<SetnxLocks>,
+    pub(super) rehearsals: Arc<Rehearsals>,
     /// The users of the current configuration. Unlike other settings, they also change for open connections.
     pub(super) users: watch::Sender<Arc<Users>>,
     server_info: ServerInfo,
@@ -120,14 +119,13 @@ impl Service {
         let scripts = Arc::default();
         let adopt = config.adopt.clone().unwrap_or_default();
         let probe = UpstreamProbe::new(config.upstream.as_ref(), upstreams.clone());
-        let switches = Switches::new(&coordinator, &adopt, max_ttl.clone(), probe);
+        let switches = Switches::new(&coordinator, &adopt, &max_ttl, probe);
+        let rehearsals = Rehearsals::new(&coordinator, &adopt, max_ttl.clone());
         let name = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), server_info.tcp_port);
         Arc::new(Self {
-            peers: Peers::new(&coordinator, &counters, &scripts, &switches, adopt, name.clone()),
+            peers: Peers::new(&coordinator, &counters, &scripts, &switches, &rehearsals, adopt, name.clone()),
             objections: Objections::new(&coordinator, name),
-            name_checks: NameChecks::new(&counters),
             clock: coordinator.clock(),
-            setnx_locks: SetnxLocks::new(&coordinator, &counters, config.drift),
             coordinator,
             counters,
             clients: Clients::new(),
@@ -150,6 +148,7 @@ impl Service {
             rbreak: config.rbreak,
             survey: Arc::default(),
             switches,
+            rehearsals,
             log_once: Arc::default(),
             adopt: config.adopt.clone(),
             scripts,
@@ -283,6 +282,8 @@ pub(super) struct LogOnce {
     unsent_write: AtomicBool,
     refused_write: AtomicBool,
     overwrite: AtomicBool,
+    missing_expiry: AtomicBool,
+    missing_shadow: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
     /// When a client was last logged as rejected at the connection limit.
@@ -336,26 +337,26 @@ impl Service {
         }
     }
 
-    /// Reports a forwarded request that takes a lock on the single upstream server, without the protection of
-    /// Redlock. Either its key is not adopted, or a script uses an adopted key without declaring it in `KEYS`.
-    pub(super) fn report_relayed_lock(&self, lock: &RelayedLock, client: &Client) {
-        match lock {
-            RelayedLock::Unadopted(_) => self.counters.unadopted_locks.increment(),
-            RelayedLock::Undeclared { script, key } => {
-                self.switches.note(key, |refusals| refusals.note(Cause::Code));
-                self.counters.unadopted_scripts.increment();
-                // Some programs generate a new script for each call.
-                if self.counters.unadopted_scripts.value() <= ADOPTED_WARNINGS as u64 {
-                    tracing::warn!(
-                        key = shown(key),
-                        %script,
-                        client = client.named(),
-                        "a script appears to use an adopted key that is not in its KEYS, so it locks on the upstream while other \
-                         commands lock on the primaries: pass the key in KEYS, or leave it out of `adopt`; \
-                         this is logged once for each script"
-                    );
-                }
-            }
+    /// Logs the first lock that stays on the upstream because it has no expiry.
+    pub(super) fn report_missing_expiry(&self, key: &[u8]) {
+        if !self.log_once.missing_expiry.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                key = shown(key),
+                "a lock without an expiry stays on the upstream, and its pattern needs that: take it with SET … NX PX; \
+                 this is logged once"
+            );
+        }
+    }
+
+    /// Counts a command for which the upstream was unavailable, and logs the first.
+    pub(super) fn report_missing_shadow(&self, key: &[u8]) {
+        self.counters.adopted_without_shadow.increment();
+        if !self.log_once.missing_shadow.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                key = shown(key),
+                "the upstream cannot store an adopted lock's shadow, so clients that bypass the proxies are not excluded; \
+                 this is logged once"
+            );
         }
     }
 
@@ -416,7 +417,7 @@ impl Service {
         }
     }
 
-    /// Likewise for a pending lock's code that has run on the upstream, and that adoption would refuse.
+    /// Likewise for a pending lock's code that is relayed, and that adoption would refuse.
     pub(super) fn report_future_refusal(&self, keys: &[&[u8]], command: &str, error: &CommandError) {
         let lacks_right = matches!(error, CommandError::NoPermission { .. });
         let remedy = if lacks_right { Some("add the key to the user's right `lock`") } else { error.remedy() };
@@ -439,7 +440,7 @@ impl Service {
         remedy: &'static str,
     ) -> Option<&'static str> {
         for key in keys {
-            self.switches.note(key, |refusals| refusals.note_error(error));
+            self.rehearsals.note(key, |refusals| refusals.note_error(error));
         }
 
         self.counters.adopted_refused.increment();

@@ -17,20 +17,18 @@
 //!
 //! `requests` feeds requests to the gate, `adopting` handles those on adopted locks, and `barrier` admits local
 //! commands. `moving` switches the client between lines, `replies` inspects the replies, and `close` shuts the
-//! connection down. `deferred` sends the writes that follow a change of an adopted lock, and `pending` relays the
-//! requests on pending keys until the switch, with `queuing`, `switch_watch` and `journal`.
+//! connection down. `deferred` sends the requests of lock commands, which reach it over a `link`, and `rehearsal`
+//! judges the relayed requests on pending keys.
 
 mod adopting;
 mod close;
 mod deferred;
 mod barrier;
-mod journal;
+mod link;
 mod moving;
-mod pending;
-mod queuing;
+mod rehearsal;
 mod replies;
 mod requests;
-mod switch_watch;
 
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
@@ -48,6 +46,8 @@ use self::barrier::{
     AuthState, BackgroundRequest, ClientId, InternalRequest, LastBarrier, ReadFor, RequestGate, UpstreamAuth,
 };
 pub(super) use self::close::Unblocker;
+use self::link::LinkEnd;
+pub(super) use self::link::UpstreamLink;
 use self::moving::WaitMark;
 pub(super) use self::replies::Received;
 use self::replies::ReplyBuffer;
@@ -151,9 +151,10 @@ pub(super) struct UpstreamRelay {
     upstreams: Arc<Upstreams>,
     connection: UpstreamConnection,
     lines: Lines,
-    /// Writes such as `PUBLISH` that a lock script issued and that are to run on the upstream now that the lock has
-    /// changed, but could not be sent yet.
+    /// The requests of lock commands that could not be sent yet.
     deferred: Vec<deferred::PendingWrite>,
+    /// `None` until a lock command needs the upstream.
+    link: Option<Box<LinkEnd>>,
     /// The error from the last attempt to connect to the upstream, if it failed. Requests that are already buffered
     /// fail with it, and new input from the client clears it.
     down: Option<OpenError>,
@@ -183,8 +184,8 @@ pub(super) struct UpstreamRelay {
     /// The previous database, while the next reply is that of a `SELECT`.
     selected_before: Option<u32>,
     script_lookup: ScriptLookup,
-    /// `None` until the client uses a pending key.
-    pending: Option<Box<pending::PendingKeys>>,
+    /// `None` unless a pattern is pending.
+    sequence: Option<Box<rehearsal::RelayedSequence>>,
     last_request: LastRequest,
     upstream_auth: UpstreamAuth,
     /// The requests that the proxy has sent to the upstream on its own behalf, such as keep-alives, and whose replies
@@ -225,6 +226,7 @@ impl UpstreamRelay {
             upstreams,
             connection: UpstreamConnection::Closed,
             deferred: Vec::new(),
+            link: None,
             down: None,
             gate: RequestGate::Open,
             delimiter: RequestDelimiter::new(limits.relayed_bulk_bytes),
@@ -237,7 +239,7 @@ impl UpstreamRelay {
             selected: None,
             selected_before: None,
             script_lookup: ScriptLookup::Idle,
-            pending: None,
+            sequence: None,
             has_relayed_only_multi: false,
             uses_adopted: false,
             has_sent_work: false,
@@ -488,19 +490,15 @@ impl UpstreamRelay {
             self.recheck_gate = true;
             return;
         }
-        if let Some(keys) = &mut self.pending
-            && keys.finish_lookup().await
-        {
-            self.recheck_gate = true;
-            return;
-        }
         let interest = self.interest(buffer_bytes);
         let minds_hang = self.minds_hang();
+        let linked = linked(self.link.as_deref_mut());
         match &mut self.connection {
-            UpstreamConnection::Opening(opening) => {
-                let opened = opening.await;
-                self.opened(opened);
-            }
+            UpstreamConnection::Opening(opening) => tokio::select! {
+                biased;
+                opened = opening => self.opened(opened),
+                Some(write) = linked => self.queue_linked(write),
+            },
             UpstreamConnection::Open(line) => {
                 if self.send_len > 0
                     && let Some(given) = self.lines.yield_finished()
@@ -514,6 +512,7 @@ impl UpstreamRelay {
                     biased;
                     () = line.wait(interest) => {}
                     () = hung => {}
+                    Some(write) = linked => self.queue_linked(write),
                     () = self.lines.retired() => self.retire(),
                     is_unblockable = unblocked(&mut self.unblocking) => {
                         self.unblocking = None;
@@ -523,8 +522,12 @@ impl UpstreamRelay {
                     }
                 }
             }
-            UpstreamConnection::Closed => self.lines.retired().await,
-            UpstreamConnection::Lost { .. } => pending().await,
+            UpstreamConnection::Closed => tokio::select! {
+                biased;
+                () = self.lines.retired() => {}
+                Some(write) = linked => self.queue_linked(write),
+            },
+            UpstreamConnection::Lost { .. } => drop(linked.await),
         }
     }
 }
@@ -534,6 +537,14 @@ impl UpstreamRelay {
 pub(in crate::session) async fn ready(relay: Option<&mut UpstreamRelay>, buffer_bytes: usize) {
     match relay {
         Some(relay) => relay.ready(buffer_bytes).await,
+        None => pending().await,
+    }
+}
+
+/// Waits for a lock command's next request, or forever if there is no link. Cancel safe.
+async fn linked(link: Option<&mut LinkEnd>) -> Option<deferred::PendingWrite> {
+    match link {
+        Some(link) => link.requests.recv().await,
         None => pending().await,
     }
 }

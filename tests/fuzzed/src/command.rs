@@ -173,11 +173,8 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
         LockCommand::Rbreak(Rbreak { holder, .. }) => words.push(holder.clone().into()),
         LockCommand::Adoption(pattern) => words.extend(["ADOPTION".into()].into_iter().chain(pattern.clone())),
         LockCommand::Switch(change) => {
-            words.extend([
-                "ADOPTION".into(),
-                change.pattern.clone(),
-                if change.is_set { "SWITCH" } else { "CLEAR" }.into(),
-            ]);
+            let pattern = Bytes::copy_from_slice(change.pattern.as_bytes());
+            words.extend(["ADOPTION".into(), pattern, format!("{:?}", change.action).into()]);
         }
         LockCommand::CheckPrimaries => words.push("CHECK".into()),
         LockCommand::ApplyPrimaries(_) => words.push("APPLY".into()),

@@ -4,9 +4,7 @@ use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use redlock_proxy::command::CommandError;
-use redlock_proxy::command::adopt::{
-    Adopt, Consulted, Evaluated, HeldKey, KeyChange, RelayedLock, ScriptTexts, Touch, touches,
-};
+use redlock_proxy::command::adopt::{Adopt, Consulted, Evaluated, HeldKey, KeyChange, ScriptTexts, Touch, touches};
 use redlock_proxy::limits::{SCRIPT_BYTES, SCRIPT_STEP_BYTES, SCRIPT_STEPS};
 use redlock_proxy::protocol::{Peeked, RequestDelimiter, Version, encode_request};
 
@@ -19,7 +17,7 @@ const CALL: [&str; 6] = ["3", "lock:a", "wake", "lock:b", "me", "30000"];
 pub fn lua(script: &[u8]) {
     let adopt = Adopt::new(vec!["lock:*".to_owned()], HashMap::new()).expect("a pattern");
     let texts = ScriptTexts::default();
-    relay(script, &adopt, &texts);
+    relay(script, &texts);
     let read = |command: &'static str| {
         let request = [&[command.into(), Bytes::copy_from_slice(script)][..], &CALL.map(Bytes::from)].concat();
         adopt.read(&request, 100, &texts)
@@ -73,11 +71,11 @@ fn check_result(evaluated: &Evaluated, adopt: &Adopt) {
     assert!(encoded.len() <= 3 * SCRIPT_STEPS * SCRIPT_STEP_BYTES + SCRIPT_BYTES, "the step budget bounds a reply");
 }
 
-fn relay(script: &[u8], adopt: &Adopt, texts: &ScriptTexts) {
+fn relay(script: &[u8], texts: &ScriptTexts) {
     let mut request = BytesMut::new();
     encode_request(&[b"EVAL", script, b"1", b"job", b"lock:", b"me"], &mut request);
     let Peeked::Request(head) = RequestDelimiter::peek(&request, |_| false) else { panic!("the input is complete") };
-    if let Some(RelayedLock::Undeclared { key, .. }) = texts.inspect_relayed(&request, &head, usize::MAX, Some(adopt)) {
-        assert!(adopt.matches(&key), "only an adopted key is reported");
+    if let Some(idiom) = texts.inspect_relayed(&request, &head, usize::MAX) {
+        assert_eq!(idiom.key, b"job", "a script's lock is its key");
     }
 }

@@ -99,6 +99,12 @@ impl Servers {
         }
     }
 
+    /// Whether the upstream has the key `name`, and that is no shadow.
+    async fn lives_on_upstream(&self, name: &str) -> bool {
+        let contents = [self.upstream.command(&["GET", name]).await, self.upstream.command(&["HKEYS", name]).await];
+        self.upstream.exists(name).await && !format!("{contents:?}").contains("redlock-proxy:shadow")
+    }
+
     async fn ask(&self, command: &str, key: &str) -> Value {
         self.proxy.command(&[command, key]).await
     }
@@ -156,8 +162,7 @@ impl Hosts {
             "unsupported" => {}
             other => return Err(format!("extend: {other}")),
         }
-        let on_upstream = servers.upstream.exists(&name).await;
-        expect(!on_upstream, "the upstream has its record".into())?;
+        expect(!servers.lives_on_upstream(&name).await, "the lock is on the upstream".into())?;
         let released = self.one.order(&format!("release {key}")).await?;
         expect(released == "released", format!("release: {released}"))
     }
@@ -168,8 +173,7 @@ impl Hosts {
         self.hand_over(servers, "moving:pending", LockState::Pending).await?;
 
         self.take("moving:held").await?;
-        let output = stage::adopt(&servers.proxy.address(), &["switch", "*moving:*", "--yes"]).await;
-        expect(output.as_ref().is_err_and(|text| text.contains("The switch is set.")), format!("{output:?}"))?;
+        stage::adopt(&servers.proxy.address(), &["switch", "*moving:*", "--yes"]).await?;
         self.hand_over(servers, "moving:held", LockState::Pending).await?;
 
         for (key, state) in [("moving:switched", LockState::Switched), ("relayed:only", LockState::Relayed)] {
@@ -182,7 +186,8 @@ impl Hosts {
     /// A lock that was taken in `state` is refused, extended and released. The other host then gets it.
     async fn hand_over(&mut self, servers: &Servers, key: &str, state: LockState) -> Result<(), String> {
         let found = servers.upstream.command(&["KEYS", &format!("*{key}*")]).await;
-        expect(found.items().is_empty() != state.is_on_upstream(), format!("{key} on the upstream: {found:?}"))?;
+        let name = found.items().first().ok_or(format!("the upstream has neither {key} nor its shadow"))?.text();
+        expect(servers.lives_on_upstream(&name).await == state.is_on_upstream(), format!("{name} is misplaced"))?;
         self.is_refused(key).await?;
 
         let answers = [

@@ -1,4 +1,4 @@
-//! An application follows the eight steps of docs/existing-locks.md, with two proxies behind `HAProxy`.
+//! An application moves its locks in each way of docs/existing-locks.md, and back, with two proxies behind `HAProxy`.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -49,10 +49,8 @@ async fn follow_the_manual(application: &mut Driver, fleet: &Fleet) -> Result<St
 
     // Steps 5 and 6.
     for pattern in PATTERNS {
-        while let Err(output) = adopt(&balancer, &["switch", pattern, "--yes"]).await {
-            output.contains("The switch is set.").then_some(()).ok_or(output)?;
-            application.order("work").await?;
-        }
+        adopt(&balancer, &["switch", pattern, "--yes"]).await?;
+        application.order("work").await?;
     }
 
     // Steps 7 and 8.
@@ -61,10 +59,36 @@ async fn follow_the_manual(application: &mut Driver, fleet: &Fleet) -> Result<St
         adopt(&balancer, &["clear", pattern, "--yes"]).await?;
     }
 
-    let scripts = fleet[3].calls_of(["eval", "evalsha"]).await;
-    application.order("work").await?;
-    (fleet[3].calls_of(["eval", "evalsha"]).await == scripts).then_some(()).ok_or("locks are left on the upstream")?;
+    are_on_the_primaries(&proxies, application).await?;
+
+    // And back.
+    restart(&mut proxies, &options, settings, application).await?;
+    restart(&mut proxies, &options, "{}", application).await?;
+
+    // The short way: the clients first, and then the patterns.
+    let adopting = settings.replace("adopt_pending", "adopt");
+    restart(&mut proxies, &options, &adopting, application).await?;
+    are_on_the_primaries(&proxies, application).await?;
+
+    // The clients leave and return one by one, while the proxies have the patterns.
+    for port in [fleet[3].port(), port] {
+        for host in 0..2 {
+            application.order(&format!("point {host} {port}")).await?;
+            application.order("work").await?;
+        }
+    }
+    are_on_the_primaries(&proxies, application).await?;
     Ok(format!("{} on {}", application.order("finish").await?, Kind::any()))
+}
+
+async fn are_on_the_primaries(proxies: &[Proxy; 2], application: &mut Driver) -> Result<(), String> {
+    let count = async |name| proxies[0].counter(name).await + proxies[1].counter(name).await;
+    application.order("work").await?;
+    let before = [count("adopted_upstream_commands").await, count("rlock_granted").await];
+
+    application.order("work").await?;
+    let have_moved = count("adopted_upstream_commands").await == before[0] && count("rlock_granted").await > before[1];
+    have_moved.then_some(()).ok_or("locks are left on the upstream".to_owned())
 }
 
 async fn restart(

@@ -1,4 +1,4 @@
-//! A model of *shadows*, a design that the proxy does not implement yet: an adopted lock also occupies its key on the
+//! A model of *shadows*: an adopted lock also occupies its key on the
 //! upstream, which then excludes whoever still locks there.
 //!
 //! # The design

@@ -8,13 +8,13 @@ use super::{Front, adopting, digest, lock, release, take};
 use crate::common::{Lock, PROXY, granted, no_primary_holds, relays, voters};
 
 #[tokio::test]
-async fn the_lock_is_on_the_primaries_and_not_on_the_upstream() {
+async fn the_lock_is_on_the_primaries_and_outlasts_its_shadow() {
     for &kind in Kind::all() {
         let Front { primaries, upstream, proxy } = Front::start(kind).await;
         let key = lock();
         assert_eq!(take(&proxy, &key, "me").await, Value::ok());
         eventually(async || primaries.holding(&key).await == 3, "all to hold it").await;
-        assert!(!upstream.exists(&key).await);
+        assert!(upstream.get(&key).await.is_some_and(|shadow| shadow.starts_with("redlock-proxy:shadow ")));
         let record = primaries[0].get(&key).await.expect("a record");
         let digits = record.strip_prefix("me:").expect("the record starts with the value");
         assert!(digits.len() == 40 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()), "{record}");

@@ -216,8 +216,8 @@ async fn a_watch_sees_a_lock_that_has_expired_since() {
 
 #[tokio::test]
 async fn adopted_locks_pass_between_the_proxies_of_an_upgrade() {
-    let Front { primaries, upstream, proxy } = Front::start(Kind::any()).await;
-    let older = Proxy::start(former(), adopting(primaries.addresses(), &upstream)).await;
+    let (primaries, upstream, proxy) = super::with_long_locks(Kind::any()).await;
+    let older = Proxy::start(former(), adopting(primaries.addresses(), &upstream).set("max_ttl_ms", 86_400_000)).await;
     voters(&older, 3).await;
     let proxies = [&proxy, &older];
     // Each bit chooses the proxy of one step.

@@ -109,7 +109,8 @@ async fn plain_commands_and_transactions_work_on_a_hash() {
     assert_eq!(client.call(&["EXEC"]).await, Value::Array(vec![Value::Integer(1); 2]));
     assert_eq!(client.call(&["HINCRBY", &key, "me", "1"]).await, Value::Integer(2));
     assert_eq!(client.call(&["HGET", &key, "me"]).await, Value::bulk("2"));
-    assert!((1..=50).contains(&client.call(&["TTL", &key]).await.integer()) && !upstream.exists(&key).await);
+    assert!((1..=50).contains(&client.call(&["TTL", &key]).await.integer()));
+    assert_eq!(upstream.command(&["HKEYS", &key]).await.items(), [Value::bulk("redlock-proxy:shadow")]);
     for (command, rule) in [
         (&["HSET", &key, "you", "1"][..], "it has one field"),
         (&["HSET", &key, "me", "yes"], "is an integer"),

@@ -113,9 +113,10 @@ async fn histories_across_the_switch_of_a_pending_pattern_are_linearizable() {
     let programs =
         profiles.iter().map(|(number, profile)| run(format!("lock:{number}"), spec, *profile, &addresses, false));
     let switch = async {
-        for (pattern, turn) in patterns.iter().zip(1..) {
-            eventually(async || fleet[3].calls("eval").await >= 150 * turn, "commands to run on the upstream").await;
-            fleet[3].command(&["SET", &format!("redlock-proxy:switch:{pattern}"), "1"]).await;
+        eventually(async || proxies[0].counter("relay_commands").await >= 150, "commands to be relayed").await;
+        for pattern in &patterns {
+            assert!(!proxies[0].command(&["RLOCKS", "ADOPTION", pattern, "SWITCH"]).await.is_error());
+            proxies[0].command(&["RLOCKS", "ADOPTION", pattern]).await;
         }
     };
     let (summaries, ()) = tokio::join!(join_all(programs), switch);

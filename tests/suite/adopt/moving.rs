@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use support::{Fleet, Kind, Proxy, ProxyOptions, Value, eventually};
+use support::{Fleet, Kind, Proxy, ProxyOptions, Value};
 use tokio::process::Command;
 
 use super::hashes::{ENTER, LEAVE};
@@ -13,8 +13,6 @@ mod comparison;
 mod list;
 mod pending;
 mod switch;
-mod transactions;
-mod unguarded;
 
 /// The fourth server is the upstream.
 fn relaying(fleet: &Fleet) -> ProxyOptions {
@@ -117,41 +115,53 @@ async fn locks_move_at_their_release_once_every_proxy_has_the_pattern() {
     let (old, first) = (start(relaying(&fleet)).await, start(pending(&fleet)).await);
     assert_eq!(take(&old, "lock:leader", "me").await, Value::ok());
     assert!(take(&first, "lock:leader", "you").await.is_null());
-    let mut elsewhere = first.connect().await;
-    elsewhere.call(&["SELECT", "5"]).await;
-    assert_eq!(elsewhere.call(&["SET", "lock:five", "me", "NX", "PX", "50000"]).await, Value::ok());
     assert!(adopt(&first, "switch *lock:* --yes", 1).await.contains(&format!("{} lacks the pattern", old.port())));
     old.terminate();
     ended(&old).await;
     let second = start(pending(&fleet)).await;
     assert!(adopt(&first, "switch *lock:*", 1).await.contains("pass --yes"));
-    assert_eq!(fleet[3].command(&["DBSIZE"]).await, Value::Integer(1));
 
-    let left = adopt(&first, "switch *lock:* --yes", 1).await;
-    assert!(left.contains("lock:leader") && left.contains("lock:five"), "{left}");
+    adopt(&first, "switch *lock:* --yes", 0).await;
     assert!(take(&second, "lock:leader", "you").await.is_null());
     assert_eq!(second.command(&["PEXPIRE", "lock:leader", "50000"]).await, Value::Integer(1));
     assert_eq!(release(&second, "lock:leader", "me").await, Value::Integer(1));
     assert_eq!(take(&first, "lock:leader", "you").await, Value::ok());
-    assert_eq!(elsewhere.call(&["DEL", "lock:five"]).await, Value::Integer(1));
-    assert_eq!(elsewhere.call(&["SET", "lock:five", "me", "NX", "PX", "50000"]).await, Value::ok());
     adopt(&second, "switch *lock:*", 0).await;
 
-    // The first proxy restores a switch that the upstream has lost.
     fleet[3].flushall().await;
     let last = start(relaying(&fleet).set("adopt", "*lock:*")).await;
     for proxy in [&first, &second, &last] {
         assert!(take(proxy, "lock:leader", "me").await.is_null());
     }
-    adopt(&last, "clear *lock:* --yes", 1).await;
-    drop(elsewhere);
     for proxy in [&first, &second] {
-        assert_eq!(proxy.counter("adopted_on_upstream").await + last.counter("adopt_differing_proxies").await, 0);
         proxy.terminate();
         ended(proxy).await;
     }
     adopt(&last, "clear *lock:* --yes", 0).await;
-    assert_eq!(fleet[3].command(&["DBSIZE"]).await, Value::Integer(0));
+    assert_eq!(release(&last, "lock:leader", "you").await, Value::Integer(1));
+}
+
+#[tokio::test]
+async fn a_transaction_that_the_switch_interrupts_ends_on_the_upstream() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(pending(&fleet)).await;
+    let (mut watching, mut queuing) = (proxy.connect().await, proxy.connect().await);
+    for command in [&["SET", "lock:a", "me", "NX", "EX", "50"][..], &["WATCH", "lock:a"]] {
+        assert_eq!(watching.call(command).await, Value::ok());
+    }
+    for command in [&["MULTI"][..], &["SETNX", "lock:b", "me"]] {
+        assert!(!queuing.call(command).await.is_error());
+    }
+
+    run(&proxy, "RLOCKS ADOPTION *lock:* SWITCH; RLOCKS ADOPTION *lock:*").await;
+    watching.send_raw("MULTI\r\nDEL lock:a\r\nEXEC\r\n").await;
+    queuing.send_raw("EXPIRE lock:b 50\r\nEXEC\r\n").await;
+    assert_eq!(watching.read_replies(3).await[2], Value::Array(vec![Value::Integer(1)]));
+    assert_eq!(queuing.read_replies(2).await[1], Value::Array(vec![Value::Integer(1); 2]));
+
+    assert!(take(&proxy, "lock:b", "you").await.is_null());
+    assert_eq!(watching.call(&["SET", "lock:a", "me", "NX", "EX", "50"]).await, Value::ok());
+    assert_eq!(proxy.counter("adopted_commands").await, 1);
 }
 
 #[tokio::test]
@@ -188,14 +198,15 @@ async fn a_ttl_that_adoption_would_refuse_prevents_the_switch() {
 }
 
 #[tokio::test]
-async fn a_pending_lock_is_answered_as_by_its_upstream() {
+async fn a_lock_that_begins_on_the_upstream_is_answered_as_there() {
     const STEPS: &str = "GET K; SET K me NX PX 50000; SET K you NX PX 50000; MGET K; TYPE K; HGET K me; EVAL RELEASE 1 K you; \
         WATCH K; GET K; MULTI; EXPIRE K 40; GET K; EXEC; WATCH K; SET K you XX EX 50; MULTI; DEL K; EXEC; DEL K lock:other; \
-        MULTI; SETNX K 1; ECHO between; EXPIRE K 50; EXEC; EVAL RELEASE 1 K 1; EVAL ENTER 1 K me 50000; \
+        MULTI; SETNX K 1; EXPIRE K 50; EXEC; EVAL RELEASE 1 K 1; EVAL ENTER 1 K me 50000; \
         WATCH K; MULTI; EVAL ENTER 1 K me 50000; EXEC; EVAL LEAVE 1 K me; EVAL LEAVE 1 K me; EVAL LEAVE 1 K me";
     let fleet = Fleet::start(Kind::any(), 4).await;
+    let _lacking = start(relaying(&fleet)).await;
     for (sharing, version) in [(false, "2"), (true, "3")] {
-        let proxy = start(pending(&fleet).set("upstream_sharing", sharing)).await;
+        let proxy = start(relaying(&fleet).set("adopt", "lock:*").set("upstream_sharing", sharing)).await;
         let mut outcomes = Vec::new();
         for mut client in [fleet[3].connect().await, proxy.connect().await] {
             client.call(&["HELLO", version]).await;
@@ -214,23 +225,8 @@ async fn a_pending_lock_is_answered_as_by_its_upstream() {
             outcomes.push(replies.into_iter().map(|it| Some(it).filter(|it| !it.is_null())).collect::<Vec<_>>());
         }
         assert_eq!(outcomes[1], outcomes[0]);
-        assert_eq!(proxy.counter("adopted_commands").await, 0);
+        assert_eq!(proxy.counter("rlock_granted").await, 0);
         let unknown = proxy.command(&["EVALSHA", &"0".repeat(40), "1", "lock:k"]).await;
         assert!(unknown.is_error_with("NOSCRIPT"), "{unknown:?}");
     }
-}
-
-#[tokio::test]
-async fn a_pending_lock_fails_without_the_upstream() {
-    let mut fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(pending(&fleet)).await;
-    let mut client = proxy.connect().await;
-    client.call(&["SELECT", "1"]).await;
-    fleet[3].pause();
-    let sent = proxy.counter("relay_bytes_out").await;
-    client.send(&["SET", "lock:a", "me", "NX", "PX", "50000"]).await;
-    eventually(async || proxy.counter("relay_bytes_out").await > sent, "the command to be relayed").await;
-    fleet[3].kill();
-    assert!(client.read_reply().await.is_error_with("UPSTREAMDOWN"));
-    assert!(take(&proxy, "lock:a", "me").await.is_error_with("UPSTREAMDOWN"));
 }

@@ -2,7 +2,7 @@
 
 use support::{Kind, Value, eventually};
 
-use super::{RELEASE, adopting, lock, take, with_long_locks};
+use super::{RELEASE, adopting, lock, pattern_for, take, with_long_locks};
 use crate::common::{ended, patient, start};
 
 #[tokio::test]
@@ -33,7 +33,8 @@ async fn a_script_that_was_loaded_through_one_proxy_works_through_another() {
 async fn a_proxy_without_the_pattern_is_reported_while_it_runs() {
     let (fleet, upstream, old) = with_long_locks(Kind::any()).await;
     let _locks_only = start(patient(fleet.addresses())).await;
-    let new = start(patient(fleet.addresses()).set("upstream", upstream.address()).set("adopt", "lock:*,job:*")).await;
+    let patterns = format!("{},job:*", pattern_for(&upstream));
+    let new = start(patient(fleet.addresses()).set("upstream", upstream.address()).set("adopt", patterns)).await;
     let line = new.wait_for_log("another proxy lacks a pattern").await;
     assert!(line.contains("job:*") && line.contains(&old.port().to_string()), "{line}");
     eventually(async || new.counter("adopt_differing_proxies").await == 1, "the proxy to be counted").await;

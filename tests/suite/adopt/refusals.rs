@@ -95,7 +95,7 @@ async fn a_pipeline_keeps_its_order_around_adopted_locks() {
     }
     client.send_raw(bytes).await;
     let replies = client.read_replies(expected.len()).await;
-    assert!(!upstream.exists(&key).await);
+    assert!(upstream.get(&key).await.is_none_or(|shadow| shadow.starts_with("redlock-proxy:shadow ")));
     assert_eq!(replies, expected);
 }
 

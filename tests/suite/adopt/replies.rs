@@ -119,16 +119,17 @@ async fn say(client: &mut ByteClient, line: &str, key: &str, by_digest: Option<&
 async fn every_idiom_is_answered_as_one_server_would() {
     for &kind in Kind::all() {
         let upstream = Server::start(kind.or_redis_for(Feature::ReferenceReplies), ServerOptions::default()).await;
+        let reference = Server::start(kind.or_redis_for(Feature::ReferenceReplies), ServerOptions::default()).await;
         let mut digests = Vec::new();
         for (name, form, text) in SCRIPTS {
-            digests.push((name, digest(&upstream, text).await, form));
+            digests.push((name, digest(&reference, text).await, form));
         }
         let scripts: Vec<String> = digests.iter().map(|(_, digest, form)| format!("{digest} {form}")).collect();
         let options = adopting(shared(kind, 3).await.addresses(), &upstream).set("adopt_scripts", scripts.join(","));
         let proxy = Proxy::start(PROXY, options).await;
         voters(&proxy, 3).await;
         for version in ["2", "3"] {
-            let (mut direct, mut adopted) = (upstream.connect().await, proxy.connect().await);
+            let (mut direct, mut adopted) = (reference.connect().await, proxy.connect().await);
             for client in [&mut direct, &mut adopted] {
                 client.call(&["HELLO", version]).await;
             }

@@ -288,7 +288,8 @@ async fn a_lock_of_a_day_holds_json_about_its_holder() {
         "return cjson.decode(redis.call('get', KEYS[1])).owner == ARGV[1] and redis.call('del', KEYS[1])";
     let (primaries, upstream, proxy) = with_long_locks(Kind::any()).await;
     // The list syntax of the configuration file.
-    let options = adopting(primaries.addresses(), &upstream).set("adopt", r#"["other", "lock:*"]"#);
+    let options = adopting(primaries.addresses(), &upstream)
+        .set("adopt", format!("{:?}", ["other", &super::pattern_for(&upstream)]));
     let other = Proxy::start(PROXY, options.set("max_ttl_ms", 86_400_000)).await;
     crate::common::voters(&other, 3).await;
     let (mut client, value) = (proxy.connect().await, format!("{:4055}", r#"{"owner": "me", "since": [1, null]}"#));

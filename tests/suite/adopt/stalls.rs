@@ -33,8 +33,14 @@ impl Stage {
     async fn taken(&self, through: &Proxy) -> String {
         let key = lock();
         assert_eq!(take(through, &key, "me").await, Value::ok());
-        eventually(async || self.fleet.holding(&key).await == 3, "every primary to have the lock").await;
+        eventually(async || self.holding(&key).await == 3, "every primary to have the lock").await;
         key
+    }
+
+    /// Returns the number of primaries that have a record.
+    async fn holding(&self, key: &str) -> usize {
+        let found = join_all(self.fleet[..3].iter().map(|primary| primary.exists(key))).await;
+        found.into_iter().filter(|exists| *exists).count()
     }
 
     async fn send(&self, command: &[&str]) -> ByteClient {
@@ -107,7 +113,7 @@ async fn renewals_and_releases_outlast_an_outage_but_not_a_shutdown() {
     for client in &mut clients {
         assert_eq!(client.read_reply().await, Value::Integer(1));
     }
-    eventually(async || stage.fleet.holding(&abandoned).await == 0, "the release of a client that has left").await;
+    eventually(async || stage.holding(&abandoned).await == 0, "the release of a client that has left").await;
 
     stage.disconnect().await;
     clients[0].send(&["DEL", &renewed]).await;
@@ -512,7 +518,7 @@ async fn in_a_long_outage_a_release_yields_to_later_commands_and_goes_on() {
     stage.heal();
     assert_eq!(patient.read_reply().await, Value::Integer(1));
     for key in [&own, &foreign] {
-        eventually(async || stage.fleet.holding(key).await < 2, "the release").await;
+        eventually(async || stage.holding(key).await < 2, "the release").await;
     }
     assert!(client.is_quiet_for(STALL / 3).await);
     for key in [&retaken, &renewed] {
@@ -577,7 +583,7 @@ async fn a_freeze_during_a_take_does_not_widen_the_margin() {
     let key = lock();
     stage.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
     let mut client = stage.send(&["SET", &key, "me", "NX", "PX", "20000"]).await;
-    eventually(async || stage.fleet.holding(&key).await == 3, "every primary to have the lock").await;
+    eventually(async || stage.holding(&key).await == 3, "every primary to have the lock").await;
 
     stage.proxy.pause();
     stage.heal();

@@ -20,8 +20,8 @@ async fn a_database_can_be_selected_without_the_upstream() {
     let mut clients = [proxy.connect().await, proxy.connect().await];
     for (client, database) in clients.iter_mut().zip(["3", "9999"]) {
         assert_eq!(client.call(&["SELECT", database]).await, Value::ok());
-        assert_eq!(client.call(&["SET", &lock(), "me", "NX", "PX", "50000"]).await, Value::ok());
     }
+    assert_eq!(clients[0].call(&["SET", &lock(), "me", "NX", "PX", "50000"]).await, Value::ok());
     upstream.restart().await;
     assert_eq!(clients[0].call(&["SET", "data", "1"]).await, Value::ok());
     assert!(clients[1].call(&["SET", "data", "1"]).await.is_error_with("UPSTREAMDOWN"));

@@ -67,7 +67,7 @@ async fn transactions_on_pending_locks_run_on_a_cluster_of_one_shard() {
         ("MULTI;HINCRBY lock:h me 1;EXPIRE lock:h 50", 2),
         ("MULTI;HINCRBY lock:lasting me 1", 1),
         ("WATCH lock:a;MULTI;DEL lock:a", 1),
-        ("MULTI;DEL lock:h;INCR data", 2),
+        ("MULTI;DEL lock:h;INCR {lock:h}data", 2),
         ("WATCH other;MULTI;INCR other", 1),
     ] {
         for command in commands.split(';') {

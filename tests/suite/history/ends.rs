@@ -81,10 +81,11 @@ async fn a_shorter_expiry_ends_an_adopted_hold() {
         (Fleet::start(Kind::any(), 1).await, Server::start(Kind::any(), ServerOptions::default()).await);
     let options = logging(&fleet).set("upstream", upstream.address()).set("adopt", "job*");
     let (one, other) = (start(options.clone()).await, start(options).await);
-    assert_eq!(one.command(&["SETNX", "job", "a"]).await, Value::Integer(1));
+    assert_eq!(one.command(&["SET", "job", "a", "NX", "EX", "50"]).await, Value::ok());
     for (proxy, begun) in [(&one, 2), (&other, 3)] {
         assert_eq!(proxy.command(&["PEXPIRE", "job", "500"]).await, Value::Integer(1));
-        eventually(async || one.command(&["SETNX", "job", "b"]).await == Value::Integer(1), "the expiry").await;
+        eventually(async || one.command(&["SET", "job", "b", "NX", "EX", "50"]).await == Value::ok(), "the expiry")
+            .await;
         let is_logged = async || lines(&one, "job").iter().filter(|line| line["event"] == "begin").count() == begun;
         eventually(is_logged, "the next hold").await;
         let holds = holds_at(&[one.log(), other.log()], now_ms() + 1_000).await;

@@ -2,10 +2,12 @@
 //!
 //! Each round of the [`plan`] has a [`deployment`] of its own, in which [`events`] follow each other as soon as
 //! `primaries --wait` allows. Meanwhile each [`worker`] of the [`load`] competes for a lock, with raw [`commands`] or
-//! through real [`programs`], beside [`crowds`], [`pipelines`] and [`scenes`]. Half go through the [`balancer`].
+//! through real [`programs`], beside [`crowds`], [`pipelines`] and [`scenes`]. Half go through the [`balancer`], and a few
+//! [`bypass`] the proxies.
 //! All write their replies to the [`journal`]. The [`verdicts`] rest on that alone, and [`findings`] reports them.
 
 mod balancer;
+mod bypass;
 mod claim;
 mod commands;
 mod crowds;

@@ -1,4 +1,4 @@
-//! Keeps the switch of a pending pattern on the primaries, since the upstream may be a cache.
+//! Keeps the switch of a pending pattern on the primaries.
 //!
 //! A switch is a pair of [`WatchCounter`]s, and is set while `watched` is ahead of `changed`. So refills of any version
 //! restore it, and a primary that has missed its clearing cannot bring it back.

@@ -98,7 +98,7 @@ impl Execution<'_> {
             && let Some(evaluated) = self.refusal_by(&[&value[..], b"?"].concat(), 1)
         {
             self.count_refusal();
-            return Ok(Served { evaluated, lock: None });
+            return Ok(Served { evaluated, lock: None, grant: None });
         }
         Err(error)
     }

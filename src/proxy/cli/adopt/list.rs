@@ -5,13 +5,12 @@ use std::io;
 use super::upstream::show_scripts;
 use super::{entries, report};
 use crate::cli::failover::Proxies;
-use crate::cli::proxy::{Fields, Proxy, duration, printable, table};
+use crate::cli::proxy::{Fields, duration, printable, table};
 use crate::cli::{Exit, print};
 use crate::files::quote;
-use crate::limits::{ADOPTED_MARGIN_MAX_MS, PING_TIMEOUT};
+use crate::limits::ADOPTED_MARGIN_MAX_MS;
 use crate::lock::Ttl;
 use crate::protocol::Answer;
-use crate::server::shards::{READ_SLOTS, shows_shards};
 
 pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
     show_scripts(proxies).await?;
@@ -31,13 +30,6 @@ pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
             "An unseen script is one that the clients only call by its digest. It works while its lock is pending, and\n\
              `adopt switch` checks it after one NOSCRIPT. To see a verdict now, send SCRIPT LOAD through this proxy.\n",
         );
-    }
-    if has_shards(proxies).await? {
-        print(
-            "\nThe upstream has several shards, so a lock's script cannot read its switch, and pending locks would fail.\n\
-             Stop the programs that use these locks, and add their patterns to `adopt`.\n",
-        );
-        return Ok(Exit::Done);
     }
 
     print_settings(&relayed, Fields::of(&report)?.number("max_ttl"));
@@ -71,13 +63,6 @@ fn print_settings(relayed: &[Fields<'_>], current_max_ttl_ms: Option<u64>) {
             ));
         }
     }
-}
-
-/// Whether the upstream says that some hash slots are out of a script's reach.
-async fn has_shards(proxies: &Proxies) -> io::Result<bool> {
-    let mut proxy = Proxy::connect(proxies.current()).await?;
-    let read = proxy.ask(READ_SLOTS, PING_TIMEOUT).await;
-    Ok(read.is_err_and(|error| shows_shards(&error.to_string())))
 }
 
 /// Returns the proxy's verdict and its reason, unless no configuration could cover the locks.

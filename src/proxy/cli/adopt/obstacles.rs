@@ -6,14 +6,13 @@ use crate::protocol::Answer;
 
 /// The documented differences from one Redis for which there is no cause.
 pub(super) const UNCHECKABLE: &str = "This command cannot check for:
-  - clients and subscribers that bypass the proxies, and code that has not run since the proxies started;
-  - programs that find or delete locks with KEYS, SCAN or FLUSHALL, or wait for a cache invalidation;
-  - functions, modules and some scripts that reach a lock without naming it as a key;
+  - subscribers that bypass the proxies, and code that has not run since the proxies started;
+  - programs that delete locks with FLUSHALL, or wait for a cache invalidation;
+  - extensions that add up to more than max_ttl_ms;
   - code that needs a lock to change atomically with other keys, its exact PTTL, or the reply of its PUBLISH;
   - clients that cannot handle TRYAGAIN or a late reply without a quorum, or a race that no client wins;
   - code that needs a lock to be free the moment that it expires or is released;
   - an RLOCK, or another application's adopted lock, with the same name;
-  - another application that has the pattern pending on the same upstream server, with another key_prefix;
   - subscribers whose pattern gets keyspace events without naming them, such as *.
 ";
 
@@ -31,7 +30,7 @@ pub(super) fn objections(proxy: Fields<'_>, accepted: &[String]) -> Vec<String> 
     }
 
     let failure = proxy.bytes("failure").map(|reason| {
-        format!("{} cannot grant locks: {}. See `redlock-proxy primaries`", proxy.text("name"), printable(reason))
+        format!("{} cannot switch: {}. See `redlock-proxy primaries`", proxy.text("name"), printable(reason))
     });
     causes.iter().filter_map(|cause| explain(proxy, cause, accepted)).chain(failure).collect()
 }
@@ -49,13 +48,15 @@ pub(super) fn explain(proxy: Fields<'_>, cause: &str, accepted: &[String]) -> Op
         "writes" => {
             "has seen a script that also saves data, which its log names: save with a separate command and restart that proxy"
         }
-        "databases" => "has seen a name that is locked in two databases: rename one lock and restart the proxies",
+        "databases" => {
+            "has seen the pattern's locks in two databases: give each a pattern of its own and restart the proxies"
+        }
         "scripts" => {
             "has relayed a script whose text it has not seen: repeat this command once the script has been called again. If its \
              client does not resend it after NOSCRIPT, restart that client or send SCRIPT LOAD through a proxy"
         }
         "events" => {
-            "has seen a subscription to keyspace events, which adopted locks do not send: leave these locks on the upstream \
+            "has seen a subscription to keyspace events, which do not follow an adopted lock: leave these locks on the upstream \
              if a program waits for them"
         }
         "rights" => "has seen a user without the right to lock, which its log names: grant it and restart that proxy",

@@ -4,13 +4,14 @@
 //!
 //! | kind | content | meaning |
 //! |---|---|---|
-//! | `here` | patterns, name | Repeated while any known proxy has a pattern |
+//! | `here` | [tags](tag), name | Repeated while any known proxy has a pattern |
 //! | `call` | the same | Also asks the others for `here` |
 //! | `gone` | | The sender has shut down |
 //! | `wanted` | digest | Asks for a script |
 //! | `script` | its text, or nothing | The answer, with the question's ID |
 //! | `keep` | a script's text | Sent at a shutdown, for each lock script |
 //! | `check` | pattern | Asks the others to read its switch, and for their [`Findings`] |
+//! | `scripts` | pattern | Has the others ask their clients for its unseen scripts |
 //! | `upstream` | an [`UpstreamIdentity`] | Precedes `findings` |
 //! | `findings` | those | The answer, with the question's ID |
 
@@ -23,12 +24,18 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::probe::UpstreamIdentity;
-use super::switches::{Findings, Switches};
+use super::rehearsals::{Findings, Rehearsals};
+use super::switches::{Company, Stage, Switches};
 use crate::command::adopt::{Adopt, Cause, ScriptDigest, ScriptTexts, shown};
 use crate::coordinator::Coordinator;
 use crate::counters::Counters;
 use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{ADOPTED_PATTERNS, PEER_INTERVAL, PEERS, SCRIPT_LOOKUPS, SWITCH_CHECK_TIME};
+
+/// The tag of a proxy whose locks have shadows.
+const SHADOWS: &str = "s0000000000000001";
+
+const UNFINISHED_UPGRADE: &str = "a proxy of 0.9.0 has the pattern pending, so upgrade all proxies first";
 
 /// The other proxies that have an upstream.
 pub(crate) struct Peers {
@@ -37,7 +44,8 @@ pub(crate) struct Peers {
     scripts: Arc<ScriptTexts>,
     adopt: Arc<Adopt>,
     switches: Arc<Switches>,
-    own: Peer,
+    rehearsals: Arc<Rehearsals>,
+    name: String,
     check_permits: Semaphore,
     lookup_permits: Semaphore,
     state: Mutex<State>,
@@ -72,7 +80,6 @@ pub(super) struct Peer {
     pub(super) upstream: Option<UpstreamIdentity>,
     /// Whether it has missed a roll call, and answered none since. The next does not wait for it.
     is_silent: bool,
-    /// The [tags](tag) of its patterns.
     tags: Vec<String>,
 }
 
@@ -83,7 +90,8 @@ struct Lookup {
     _done: oneshot::Sender<()>,
 }
 
-/// Abbreviates a pattern, after a letter for the setting that has it.
+/// Abbreviates a pattern, after a letter: `a` if it is in `adopt`, `p` if it is in `adopt_pending`, and also `g` if it is then
+/// no longer relayed. A proxy's other tags are `u` before that of its upstream, and [`SHADOWS`].
 fn tag(setting: char, pattern: &[u8]) -> String {
     format!("{setting}{:.16}", ScriptDigest::of(pattern).to_string())
 }
@@ -97,10 +105,33 @@ impl Peer {
             .map(|(_, setting)| setting)
     }
 
+    fn has_patterns(&self) -> bool {
+        self.tags.iter().any(|tag| tag.starts_with(['a', 'p']))
+    }
+
+    /// Whether the proxy does not name another upstream than the one with this tag.
+    fn may_share(&self, upstream: &str) -> bool {
+        self.tags.iter().filter_map(|tag| tag.strip_prefix('u')).all(|own| own == upstream)
+    }
+
+    /// Adds what the proxy does with `pattern` to `company`.
+    fn join(&self, company: &mut Company, pattern: &[u8]) {
+        let has_shadows = self.tags.iter().any(|tag| tag == SHADOWS);
+        let names_upstream = self.tags.iter().any(|tag| tag.starts_with('u'));
+        let setting = self.setting_of(pattern);
+        let relays = setting != Some("adopt") && !self.tags.contains(&tag('g', pattern));
+
+        company.adopts |= setting == Some("adopt");
+        company.relays |= relays && names_upstream;
+        company.may_relay |= relays && !names_upstream;
+        company.adopts_without_shadows |= setting == Some("adopt") && !has_shadows;
+        company.is_pending_without_shadows |= setting == Some("adopt_pending") && !has_shadows;
+    }
+
     fn parse(content: &[u8]) -> Option<Self> {
         let (tags, name) = str::from_utf8(content).ok()?.split_once(' ')?;
         let tags =
-            tags.split(',').filter(|tag| tag.len() == 17).take(2 * ADOPTED_PATTERNS).map(str::to_owned).collect();
+            tags.split(',').filter(|tag| tag.len() == 17).take(3 * ADOPTED_PATTERNS + 2).map(str::to_owned).collect();
         Some(Self { name: shown(name.as_bytes()), upstream: None, is_silent: false, tags })
     }
 }
@@ -111,18 +142,18 @@ impl Peers {
         counters: &Arc<Counters>,
         scripts: &Arc<ScriptTexts>,
         switches: &Arc<Switches>,
+        rehearsals: &Arc<Rehearsals>,
         adopt: Arc<Adopt>,
         name: String,
     ) -> Arc<Self> {
-        let pending = adopt.pending_patterns().iter().map(|pattern| tag('p', pattern));
-        let tags = adopt.patterns().iter().map(|pattern| tag('a', pattern)).chain(pending).collect();
         Arc::new(Self {
             coordinator: Arc::clone(coordinator),
             counters: Arc::clone(counters),
             scripts: Arc::clone(scripts),
             adopt,
             switches: Arc::clone(switches),
-            own: Peer { name, upstream: None, is_silent: false, tags },
+            rehearsals: Arc::clone(rehearsals),
+            name,
             check_permits: Semaphore::new(PEERS),
             lookup_permits: Semaphore::new(SCRIPT_LOOKUPS),
             state: Mutex::default(),
@@ -149,7 +180,7 @@ impl Peers {
             }
             let mut state = self.state();
             state.peers.retain(|_, (_, heard)| heard.elapsed() < 3 * PEER_INTERVAL);
-            self.count_differing(&state);
+            self.note_peers(&state);
         }
     }
 
@@ -185,20 +216,45 @@ impl Peers {
             peer.is_silent = !findings.contains_key(sender);
             (Peer { upstream: peer.upstream.take(), ..peer.clone() }, findings.remove(sender))
         });
-        std::iter::once((Peer { upstream: Some(upstream), ..self.own.clone() }, Some(own))).chain(others).collect()
+        std::iter::once((Peer { upstream: Some(upstream), ..self.own() }, Some(own))).chain(others).collect()
     }
 
     /// Returns this proxy's findings, and the identity of its upstream.
     async fn check(self: &Arc<Self>, pattern: &[u8]) -> (Findings, UpstreamIdentity) {
-        join_all(self.switches.unseen(pattern).into_iter().map(|digest| Arc::clone(self).fetch_script(digest))).await;
-        self.switches.judge_seen(pattern, &self.scripts);
-        let (mut findings, upstream) = tokio::join!(self.switches.check(pattern), self.switches.upstream.identity());
+        join_all(self.rehearsals.unseen(pattern).into_iter().map(|digest| Arc::clone(self).fetch_script(digest))).await;
+        self.rehearsals.judge_seen(pattern, &self.scripts);
+        let (trial, upstream) = tokio::join!(self.try_switching(pattern), self.switches.upstream.identity());
+        let mut findings = Findings {
+            is_switched: self.switches.find(pattern).is_some_and(|pattern| pattern.stage() == Stage::Primaries),
+            failure: trial.err().unwrap_or_default(),
+            ..self.rehearsals.findings(pattern)
+        };
 
         // Some clients ask any server for its slots, to find out whether it is a cluster.
         if self.counters.upstream_cluster_mode.value() == 0 {
             findings.causes.remove(Cause::Cluster.name());
         }
         (findings, upstream)
+    }
+
+    /// Reads the switch, and tries whether the primaries can grant.
+    async fn try_switching(&self, pattern: &[u8]) -> Result<(), String> {
+        let Some(pattern) = self.switches.find(pattern) else { return Ok(()) };
+        let trial = timeout(SWITCH_CHECK_TIME, async {
+            self.switches.update(pattern).await?;
+            self.coordinator.check_can_grant().await
+        });
+        let trial = trial.await.unwrap_or_else(|_| Err(format!("no quorum has answered within {SWITCH_CHECK_TIME:?}")));
+
+        // The pattern may no longer be relayed.
+        self.announce("here");
+        if pattern.company().is_pending_without_shadows { Err(UNFINISHED_UPGRADE.to_owned()) } else { trial }
+    }
+
+    /// Has all proxies ask their clients for the unseen scripts of `pattern`.
+    pub(super) fn ask_for_scripts(&self, pattern: &[u8]) {
+        self.rehearsals.ask_for_scripts(pattern);
+        self.send(SystemEntropy.jitter(), "scripts", pattern);
     }
 
     fn answer_check(self: &Arc<Self>, id: u64, pattern: Bytes) {
@@ -246,19 +302,20 @@ impl Peers {
         state.seen.push_front((sender, id));
         match kind {
             b"here" | b"call" => {
-                self.meet(&mut state, sender, Peer::parse(content)?);
-                if kind == b"call" {
+                let is_news = self.meet(&mut state, sender, Peer::parse(content)?);
+                if kind == b"call" || is_news {
                     self.announce("here");
                 }
             }
             b"gone" => {
                 state.peers.remove(&sender);
-                self.count_differing(&state);
+                self.note_peers(&state);
             }
             b"keep" => {
                 self.scripts.load(content);
             }
             b"check" => self.answer_check(id, message.slice_ref(content)),
+            b"scripts" => self.rehearsals.ask_for_scripts(content),
             b"upstream" => state.peers.get_mut(&sender)?.0.upstream = UpstreamIdentity::parse(content),
             b"findings" => {
                 state.peers.entry(sender).and_modify(|(peer, _)| peer.is_silent = false);
@@ -286,34 +343,71 @@ impl Peers {
         Some(())
     }
 
-    fn meet(&self, state: &mut State, sender: u64, peer: Peer) {
-        if let Some((_, heard)) = state.peers.get_mut(&sender) {
+    /// Notes a proxy's `here`. Returns whether that has changed this proxy's own tags.
+    fn meet(&self, state: &mut State, sender: u64, peer: Peer) -> bool {
+        if let Some((known, heard)) = state.peers.get_mut(&sender) {
             *heard = Instant::now();
-        } else if state.peers.len() < PEERS {
-            if let Some(pattern) = self.missing_from(&peer) {
-                tracing::warn!(
-                    proxy = peer.name,
-                    pattern = shown(pattern),
-                    "another proxy lacks a pattern of `adopt`, so a lock can have two holders: give all proxies the same"
-                );
+            if known.tags == peer.tags {
+                return false;
             }
+            known.tags = peer.tags;
+        } else if state.peers.len() < PEERS {
+            self.warn_of_missing(&peer);
             state.peers.insert(sender, (peer, Instant::now()));
-            self.count_differing(state);
         }
+
+        let before = self.own().tags;
+        self.note_peers(state);
+        self.own().tags != before
+    }
+
+    fn warn_of_missing(&self, peer: &Peer) {
+        let Some(pattern) = self.missing_from(peer) else { return };
+        let result =
+            if self.adopt.has_shadows { "new locks begin on the upstream" } else { "a lock can have two holders" };
+        tracing::warn!(
+            proxy = peer.name,
+            pattern = shown(pattern),
+            "another proxy lacks a pattern of `adopt`, so {result}: give all proxies the same"
+        );
     }
 
     fn missing_from(&self, peer: &Peer) -> Option<&Bytes> {
-        self.adopt.patterns().iter().find(|pattern| peer.setting_of(pattern).is_none())
+        let is_missing = |pattern: &&Bytes| peer.setting_of(pattern).is_none();
+        self.adopt.patterns().iter().find(is_missing).filter(|_| peer.may_share(self.switches.upstream.tag()))
     }
 
-    fn count_differing(&self, state: &State) {
-        let count = state.peers.values().filter(|(peer, _)| self.missing_from(peer).is_some()).count();
-        self.counters.adopt_differing_proxies.set(count as u64);
+    /// Passes a change among the proxies on.
+    fn note_peers(&self, state: &State) {
+        let peers = || state.peers.values().map(|(peer, _)| peer);
+        let differing = peers().filter(|peer| self.missing_from(peer).is_some());
+        self.counters.adopt_differing_proxies.set(differing.count() as u64);
+
+        for pattern in self.switches.patterns() {
+            let mut company = Company::default();
+            for peer in peers().filter(|peer| peer.may_share(self.switches.upstream.tag())) {
+                peer.join(&mut company, &pattern.text);
+            }
+            self.switches.note_company(pattern, company);
+        }
     }
 
     /// A set that adopts nothing sends no messages.
     fn is_involved(&self) -> bool {
-        !self.own.tags.is_empty() || self.state().peers.values().any(|(peer, _)| !peer.tags.is_empty())
+        !self.switches.patterns().is_empty() || self.state().peers.values().any(|(peer, _)| peer.has_patterns())
+    }
+
+    /// Returns this proxy as the others see it.
+    fn own(&self) -> Peer {
+        let pending = self.adopt.pending_patterns();
+        let is_served = |pattern: &&Bytes| self.switches.find(pattern).is_some_and(|it| it.stage() != Stage::Relayed);
+
+        let mut tags: Vec<String> = self.adopt.patterns().iter().map(|pattern| tag('a', pattern)).collect();
+        tags.extend(pending.iter().map(|pattern| tag('p', pattern)));
+        tags.extend(pending.iter().filter(is_served).map(|pattern| tag('g', pattern)));
+        tags.push(format!("u{}", self.switches.upstream.tag()));
+        tags.extend(self.adopt.has_shadows.then(|| SHADOWS.to_owned()));
+        Peer { name: self.name.clone(), upstream: None, is_silent: false, tags }
     }
 
     fn announce(&self, kind: &str) {
@@ -321,7 +415,7 @@ impl Peers {
         if *has_left {
             return;
         }
-        self.send(SystemEntropy.jitter(), kind, format!("{} {}", self.own.tags.join(","), self.own.name).as_bytes());
+        self.send(SystemEntropy.jitter(), kind, format!("{} {}", self.own().tags.join(","), self.name).as_bytes());
     }
 
     fn send(&self, id: u64, kind: &str, content: &[u8]) {

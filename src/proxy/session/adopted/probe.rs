@@ -1,26 +1,25 @@
-//! What the proxy reads on the upstream about a switch. It uses connections of its own, since a client's may be in a
-//! transaction.
+//! What the proxy reads on the upstream about itself and about a pattern, over connections of its own.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::timeout;
 
-use crate::command::adopt::{ScriptDigest, scripts_key, switch_key};
+use super::guard::lifetime;
+use crate::command::adopt::{Adopt, Guard, ScriptDigest};
 use crate::config::Upstream;
-use crate::limits::{LINE_BYTES, SWITCH_READ_TIME};
+use crate::limits::{LISTED_LOCKS_BYTES, SWITCH_READ_TIME};
 use crate::net::Conversation;
 use crate::protocol::Answer;
-use crate::relay::{ConnectOptions, Upstreams};
+use crate::relay::{ConnectOptions, Line, Upstreams};
 
 pub(in crate::session) struct UpstreamProbe {
     upstreams: Option<Arc<Upstreams>>,
     /// A digest of the configured addresses or service.
     name: String,
-    /// Whether the upstream has refused a switch key beside another, with `CROSSSLOT`.
-    pub(in crate::session) has_slots: AtomicBool,
-    /// Whether a switch has been read, which shows that.
-    pub(in crate::session) has_been_read: AtomicBool,
+    /// A shorter one that includes the configured database.
+    tag: String,
 }
 
 /// What tells one application's upstream from another's.
@@ -67,56 +66,43 @@ impl UpstreamProbe {
         if let Some(Upstream::Service(service)) = upstream {
             parts.push(service.name.clone());
         }
-        Self {
-            upstreams,
-            name: ScriptDigest::of(parts.join(" ").as_bytes()).to_string(),
-            has_slots: AtomicBool::new(false),
-            has_been_read: AtomicBool::new(false),
-        }
+        let name = ScriptDigest::of(parts.join(" ").as_bytes()).to_string();
+
+        let database = match upstream {
+            Some(Upstream::Service(service)) => service.database,
+            _ => upstream.into_iter().flat_map(Upstream::endpoints).next().map_or(0, |server| server.database),
+        };
+        let tag = format!("{:.16}", ScriptDigest::of(format!("{name} {database}").as_bytes()).to_string());
+        Self { upstreams, name, tag }
     }
 
-    pub(in crate::session) fn has_slots(&self) -> bool {
-        self.has_slots.load(Ordering::Relaxed)
+    /// Returns 16 hex digits that are the same for proxies with the same `upstream`.
+    pub(super) fn tag(&self) -> &str {
+        &self.tag
     }
 
-    /// Reads a switch as a client with these `options`. Returns `None` if the upstream does not show it.
-    pub(super) async fn is_set(&self, pattern: &[u8], options: &ConnectOptions) -> Option<bool> {
-        let switch = switch_key(pattern);
-        if !self.has_slots() {
-            // The second key shows whether there are slots.
-            match self.ask(&[b"EXISTS", &switch, &scripts_key(pattern)], options).await {
-                Some(Answer::Integer(count)) => {
-                    self.has_been_read.store(true, Ordering::Relaxed);
-                    if count == 0 {
-                        return Some(false);
-                    }
+    /// Scans all databases, and returns how long the locks of `pattern` may last, if there are any. The outer `None` means
+    /// that the scan was not completed.
+    pub(super) async fn longest_lock(&self, pattern: &[u8], adopt: &Adopt) -> Option<Option<Duration>> {
+        let scan = async {
+            let mut server = self.connect().await?;
+            let mut longest = None;
+            for database in 0_u32.. {
+                // A server without `SELECT` has one database.
+                match server.ask(&[b"SELECT", database.to_string().as_bytes()]).await.ok()? {
+                    Answer::Error(error) if error.starts_with(b"ERR") && database > 0 => break,
+                    Answer::Error(error) if !error.starts_with(b"ERR") => return None,
+                    _ => longest = longest.max(scan(&mut server, pattern, adopt).await?),
                 }
-                Some(Answer::Error(error)) if error.starts_with(b"CROSSSLOT") => {
-                    self.has_slots.store(true, Ordering::Relaxed);
-                    self.has_been_read.store(true, Ordering::Relaxed);
-                }
-                _ => {}
             }
-        }
-        self.exists(&switch, options).await
-    }
-
-    pub(super) async fn exists(&self, key: &[u8], options: &ConnectOptions) -> Option<bool> {
-        let mut answer = self.ask(&[b"EXISTS", key], options).await;
-
-        // A pipelined or queued SELECT may have been refused. Every database gets the keys.
-        if answer.is_none() && options.database.is_some() {
-            answer = self.ask(&[b"EXISTS", key], &ConnectOptions { database: None, ..options.clone() }).await;
-        }
-        if let Answer::Integer(count) = answer? { Some(count > 0) } else { None }
-    }
-
-    pub(super) async fn lacks_expiry(&self, key: &[u8], options: &ConnectOptions) -> bool {
-        matches!(self.ask(&[b"PTTL", key], options).await, Some(Answer::Integer(-1)))
+            Some(longest)
+        };
+        timeout(SWITCH_READ_TIME, scan).await.ok()?
     }
 
     pub(super) async fn identity(&self) -> UpstreamIdentity {
-        let info = self.ask(&[b"INFO", b"replication"], &ConnectOptions::default()).await;
+        let info = async { self.connect().await?.ask(&[b"INFO", b"replication"]).await.ok() };
+        let info = timeout(SWITCH_READ_TIME, info).await.ok().flatten();
         UpstreamIdentity {
             name: self.name.clone(),
             replication_id: info.and_then(|it| field_of(&it, "master_replid:")),
@@ -124,13 +110,36 @@ impl UpstreamProbe {
         }
     }
 
-    async fn ask(&self, words: &[&[u8]], options: &ConnectOptions) -> Option<Answer> {
+    async fn connect(&self) -> Option<Conversation<Line>> {
         let upstreams = Arc::clone(self.upstreams.as_ref().filter(|upstreams| !upstreams.is_hung())?);
-        let answer = async {
-            let opened = upstreams.share(options.clone()).await.ok()?;
-            Conversation::new(opened.line, LINE_BYTES, 1).ask(words).await.ok()
-        };
-        timeout(SWITCH_READ_TIME, answer).await.ok()?
+        let opened = upstreams.open(ConnectOptions::default()).await.ok()?;
+        Some(Conversation::new(opened.line, LISTED_LOCKS_BYTES, 2))
+    }
+}
+
+/// Like [`UpstreamProbe::longest_lock`], for the selected database.
+async fn scan(server: &mut Conversation<Line>, pattern: &[u8], adopt: &Adopt) -> Option<Option<Duration>> {
+    let mut longest = None;
+    let mut cursor = Bytes::from("0");
+    loop {
+        let page = server.ask(&[b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", b"1000"]).await.ok()?;
+        let Answer::Array(page) = page else { return None };
+        let [Answer::Bulk(next), Answer::Array(keys)] = &page[..] else { return None };
+
+        for key in keys {
+            let Answer::Bulk(key) = key else { return None };
+            let request = Guard::default().with_text(key);
+            match server.ask(&request.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await.ok()? {
+                Answer::Integer(left_ms) if adopt.matches(key) => longest = longest.max(Some(lifetime(left_ms))),
+                Answer::Error(_) => return None,
+                _ => {}
+            }
+        }
+
+        if next == "0" {
+            return Some(longest);
+        }
+        cursor = next.clone();
     }
 }
 

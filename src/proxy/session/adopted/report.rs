@@ -1,13 +1,16 @@
-//! `RLOCKS ADOPTION [pattern]`: what `redlock-proxy adopt` needs to know.
+//! `RLOCKS ADOPTION [pattern [action]]`: what `redlock-proxy adopt` needs to know and to change.
 
 use bytes::Bytes;
 
+use super::guard;
 use super::peers::Peer;
-use super::switches::Findings;
-use crate::command::adopt::{Cause, Refusals, Surveyed, Verdict};
+use super::rehearsals::Findings;
+use crate::command::CommandError;
+use crate::command::adopt::{Cause, Refusals, Surveyed, SwitchAction, SwitchChange, Verdict};
 use crate::config::User;
 use crate::protocol::Reply;
 use crate::session::Service;
+use crate::session::upstream::UpstreamLink;
 
 /// Lists the relayed locks that `user` may inspect and, given a pattern, each proxy's setting and findings.
 pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&User>, service: &Service) -> Reply {
@@ -15,7 +18,7 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
     if let Some(pattern) = pattern {
         // One roll call at a time, since every proxy answers it.
         let _turn = service.listing.acquire().await;
-        let mut all_names = Refusals::default();
+        let mut all_databases = Refusals::default();
         let mut answers = service.peers.roll_call(&pattern).await;
         check_cluster(&mut answers, service);
         let own_upstream = answers.first().and_then(|(own, _)| own.upstream.clone());
@@ -29,7 +32,7 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
                 if is_pending && is_foreign {
                     findings.causes.insert(Cause::Upstream.name().to_owned());
                 }
-                compare_names(findings, &mut all_names);
+                compare_databases(findings, &mut all_databases);
             }
             proxies.push(map([
                 ("name", bulk(&peer.name)),
@@ -51,9 +54,46 @@ pub(in crate::session) async fn report(pattern: Option<Bytes>, user: Option<&Use
     ])
 }
 
+/// Changes a pattern for a client whose user may delete its locks.
+pub(in crate::session) async fn change(change: SwitchChange, link: Option<&UpstreamLink>, service: &Service) -> Reply {
+    if let Some(link) = link
+        && let Err(refusal) = guard::check_write(&change.pattern, link, service).await
+    {
+        return refusal;
+    }
+
+    let pattern = change.pattern.as_bytes();
+    let changed = match (change.action, service.coordinator.has_primaries()) {
+        (SwitchAction::Scripts, _) => {
+            service.peers.ask_for_scripts(pattern);
+            Ok(())
+        }
+        (SwitchAction::Switch, true) => switch(pattern, service).await,
+        (SwitchAction::Switch, false) => Err(CommandError::NoPrimaries.to_string()),
+        (SwitchAction::Clear, true) => service.coordinator.clear_switch(pattern).await,
+        (SwitchAction::Clear, false) => Ok(()),
+    };
+    changed.map_or_else(|reason| Reply::Error(reason.into()), |()| Reply::OK)
+}
+
+/// Ends the relaying of `text` at all proxies, marks its locks, and only then sets its switch.
+async fn switch(text: &[u8], service: &Service) -> Result<(), String> {
+    let pattern = service.switches.find(text).ok_or("ERR this proxy lacks the pattern: add it to `adopt_pending`")?;
+    if service.coordinator.is_switched(text).await? {
+        return Ok(());
+    }
+
+    let _turn = service.listing.acquire().await;
+    service.switches.extend_use(text).await?;
+    service.peers.roll_call(text).await;
+    service.switches.cover(pattern, true).await?;
+    service.coordinator.set_switch(text).await?;
+    service.switches.update(pattern).await
+}
+
 /// Adds a cause if the upstream is a cluster and no proxy has seen a lock, since cluster clients lock on its nodes.
 fn check_cluster(answers: &mut [(Peer, Option<Findings>)], service: &Service) {
-    let has_locks = answers.iter().flat_map(|(_, findings)| findings).any(|findings| !findings.names.is_empty());
+    let has_locks = answers.iter().flat_map(|(_, findings)| findings).any(|findings| !findings.databases.is_empty());
     if let Some((_, Some(own))) = answers.first_mut()
         && service.counters.upstream_cluster_mode.value() > 0
         && !has_locks
@@ -62,10 +102,10 @@ fn check_cluster(answers: &mut [(Peer, Option<Findings>)], service: &Service) {
     }
 }
 
-/// Adds a cause if one of a proxy's locks is in another database at an earlier proxy.
-fn compare_names(findings: &mut Findings, earlier: &mut Refusals) {
-    for (hash, database) in &findings.names {
-        earlier.note_hash(*hash, *database);
+/// Adds a cause if a proxy's locks are in another database than an earlier proxy's.
+fn compare_databases(findings: &mut Findings, earlier: &mut Refusals) {
+    for database in &findings.databases {
+        earlier.note_database(*database);
     }
     findings.causes.extend(earlier.causes(u64::MAX).map(str::to_owned));
 }

@@ -1,126 +1,124 @@
-//! What this proxy knows about each pending pattern: whether its switch is set, and what setting it would break.
+//! Decides for each pattern where new locks begin.
+//!
+//! A holder's commands must all reach its lock, so no lock begins on the primaries while another proxy still relays its
+//! pattern. That follows from the proxies' messages, which may be lost. Shadows exclude a proxy that has been missed, as they do
+//! a client that bypasses the proxies.
+//!
+//! The primaries store two facts about a pattern: its *switch*, which `adopt switch` sets, and a flag that it is *in use*, which
+//! the proxies extend while they begin its locks there.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use futures_util::future::{join_all, try_join_all};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::claims::Claim;
+use super::marks::Mark;
 use super::probe::UpstreamProbe;
-use crate::command::CommandError;
-use crate::command::adopt::limits::{HANDED_OVER_SCRIPTS, SCRIPT_BYTES};
-use crate::command::adopt::{
-    Adopt, Cause, DryRun, LockCode, Passage, Refusals, ScriptDigest, ScriptTexts, SwitchChange, SwitchKeys,
-    scripts_key, shown,
-};
+use crate::command::adopt::{Adopt, shown};
+use crate::command::{CommandError, glob};
 use crate::coordinator::Coordinator;
-use crate::limits::{PEER_INTERVAL, RECONNECT_MAX, SWITCH_CHECK_TIME, UNSEEN_SCRIPTS, UPSTREAM_HANG_TIME};
+use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX};
 use crate::primary::MaxTtl;
-use crate::protocol::{Reply, parse_integer};
-use crate::relay::ConnectOptions;
+
+/// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    /// Requests are relayed.
+    Relayed,
+    /// A lock is served where it lives, and new ones begin on the upstream.
+    Upstream,
+    /// New locks are to begin on the primaries, once those on the upstream have been marked.
+    Undecided,
+    /// New locks begin on the primaries.
+    Primaries,
+    /// A proxy without shadows has the pattern pending, and would take a shadow for a lock.
+    Conflict,
+}
+
+/// What the other proxies of the same upstream do with a pattern.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each may be true of another proxy")]
+pub(super) struct Company {
+    pub(super) relays: bool,
+    /// Like `relays`, for a proxy that does not name its upstream. It delays a pattern's adoption, but does not undo it.
+    pub(super) may_relay: bool,
+    pub(super) adopts: bool,
+    pub(super) adopts_without_shadows: bool,
+    pub(super) is_pending_without_shadows: bool,
+}
 
 pub(crate) struct Switches {
     coordinator: Arc<Coordinator>,
     adopt: Arc<Adopt>,
     max_ttl: MaxTtl,
-    patterns: HashMap<Bytes, Pending>,
-    pub(in crate::session) upstream: UpstreamProbe,
-    /// The scripts that have been loaded on the upstream, which sees them only inside the guard.
-    loaded: Mutex<HashSet<ScriptDigest>>,
-    has_logged_expiry: AtomicBool,
+    patterns: Vec<Pattern>,
+    pub(super) upstream: UpstreamProbe,
+    /// When the other proxies have had the time to answer this one's first call.
+    met_by: OnceLock<Instant>,
+    company_changed: Notify,
+}
+
+pub(super) struct Pattern {
+    pub(super) text: Bytes,
+    is_pending: bool,
+    facts: Mutex<Facts>,
+    updating: tokio::sync::Mutex<()>,
+    pub(super) mark: Mark,
+    pub(super) claim: Arc<Claim>,
 }
 
 #[derive(Default)]
-struct Pending {
-    /// A switch stays set for this proxy, even if the servers lose it.
-    is_set: AtomicBool,
-    unseen: Mutex<HashMap<ScriptDigest, UnseenCall>>,
-    refusals: Mutex<Refusals>,
+struct Facts {
+    company: Company,
+    is_switched: bool,
+    /// Whether a lock may be on the primaries. It stays set, since such a lock may be renewed for ever.
+    is_served: bool,
+    coverage: Coverage,
 }
 
-/// The first call of a script whose text the proxy has not seen.
-struct UnseenCall {
-    words: Vec<Bytes>,
-    /// A copy with the largest numbers of the later calls, since any may be a ttl.
-    raised: Vec<Bytes>,
-    database: u32,
-    asking: Asking,
+/// Whether the pattern's mark covers the locks that were taken before its adoption.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Coverage {
+    #[default]
+    Unknown,
+    /// Another proxy has relayed the pattern, so a scan may miss its last commands.
+    Outdated,
+    Complete,
 }
 
-impl UnseenCall {
-    fn raise_numbers(&mut self, later: &[Bytes]) {
-        let has_same_form = self.words.len() == later.len() && self.words.get(2) == later.get(2);
-        if !has_same_form {
-            return;
+impl Pattern {
+    fn facts(&self) -> MutexGuard<'_, Facts> {
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        let Facts { company, is_switched, is_served, coverage } = *self.facts();
+        if company.is_pending_without_shadows && is_switched {
+            return Stage::Conflict;
         }
 
-        for (kept, word) in self.raised.iter_mut().zip(later).skip(3) {
-            if parse_integer(kept).is_some_and(|number| parse_integer(word) > Some(number)) {
-                *kept = Bytes::copy_from_slice(word);
-            }
+        // Such a proxy would not see a lock on the upstream.
+        if company.adopts_without_shadows {
+            return Stage::Primaries;
+        }
+
+        match (self.is_pending, coverage) {
+            (true, _) if is_switched => Stage::Primaries,
+            (true, _) if is_served => Stage::Upstream,
+            (true, _) => Stage::Relayed,
+            (false, _) if company.relays => Stage::Upstream,
+            (false, Coverage::Complete) => Stage::Primaries,
+            (false, _) if company.may_relay => Stage::Upstream,
+            (false, Coverage::Unknown | Coverage::Outdated) => Stage::Undecided,
         }
     }
-}
 
-/// Whether a client has been asked for a script's text, with `NOSCRIPT`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Asking {
-    /// No `adopt switch` has found the text missing.
-    Unneeded,
-    Possible,
-    /// It is not repeated, since the client may have failed.
-    Done,
-}
-
-impl Pending {
-    fn unseen(&self) -> MutexGuard<'_, HashMap<ScriptDigest, UnseenCall>> {
-        self.unseen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn note_refusal(&self, error: &CommandError) {
-        if let Some(remedy) = error.remedy() {
-            tracing::warn!(error = error.to_string(), "lock code is refused after the switch: {remedy}");
-            self.refusals().note_error(error);
-        }
-    }
-}
-
-/// One proxy's findings for a pattern.
-#[derive(Default)]
-pub(super) struct Findings {
-    pub(super) is_switched: bool,
-    pub(super) causes: BTreeSet<String>,
-    /// See [`Refusals::names`].
-    pub(super) names: Vec<(u64, u32)>,
-    /// Why the proxy cannot grant a lock, or nothing.
-    pub(super) failure: String,
-}
-
-impl Findings {
-    pub(super) fn encode(&self) -> String {
-        let causes: Vec<&str> = self.causes.iter().map(String::as_str).collect();
-        let names: Vec<String> = self.names.iter().map(|(hash, database)| format!("{hash:x}:{database}")).collect();
-        format!("{} {} {} {}", self.is_switched, causes.join(","), names.join(","), self.failure)
-    }
-
-    pub(super) fn parse(content: &[u8]) -> Option<Self> {
-        let name = |text: &str| {
-            let (hash, database) = text.split_once(':')?;
-            u64::from_str_radix(hash, 16).ok().zip(database.parse().ok())
-        };
-        let mut fields = str::from_utf8(content).ok()?.splitn(4, ' ');
-        Some(Self {
-            is_switched: fields.next()?.parse().ok()?,
-            causes: fields.next()?.split_terminator(',').map(str::to_owned).collect(),
-            names: fields.next()?.split_terminator(',').map(name).collect::<Option<_>>()?,
-            failure: fields.next()?.to_owned(),
-        })
+    pub(super) fn company(&self) -> Company {
+        self.facts().company
     }
 }
 
@@ -128,318 +126,159 @@ impl Switches {
     pub(in crate::session) fn new(
         coordinator: &Arc<Coordinator>,
         adopt: &Arc<Adopt>,
-        max_ttl: MaxTtl,
+        max_ttl: &MaxTtl,
         upstream: UpstreamProbe,
     ) -> Arc<Self> {
+        let pattern = |text: &Bytes| Pattern {
+            text: text.clone(),
+            is_pending: adopt.pending_patterns().contains(text),
+            facts: Mutex::default(),
+            updating: tokio::sync::Mutex::default(),
+            mark: Mark::new(coordinator, text),
+            claim: Claim::new(coordinator, text, max_ttl.clone()),
+        };
         Arc::new(Self {
             coordinator: Arc::clone(coordinator),
             adopt: Arc::clone(adopt),
-            max_ttl,
-            patterns: adopt.pending_patterns().iter().map(|pattern| (pattern.clone(), Pending::default())).collect(),
+            max_ttl: max_ttl.clone(),
+            patterns: adopt.patterns().iter().chain(adopt.pending_patterns()).map(pattern).collect(),
             upstream,
-            loaded: Mutex::default(),
-            has_logged_expiry: AtomicBool::new(false),
+            met_by: OnceLock::new(),
+            company_changed: Notify::new(),
         })
     }
 
-    pub(in crate::session) fn request_for(&self, code: &LockCode, form: SwitchKeys) -> Vec<Bytes> {
-        let key = code.resource.as_bytes();
-        let known = self.of(key).position(|pending| pending.is_set.load(Ordering::Relaxed));
-        code.for_upstream(&self.adopt.switches(key), known, form)
+    pub(super) fn patterns(&self) -> &[Pattern] {
+        &self.patterns
     }
 
-    /// Whether the script with this `text` is yet to be loaded on the upstream. Some programs generate one for each call, so
-    /// only the first are.
-    pub(in crate::session) fn begin_loading(&self, text: &[u8]) -> bool {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        loaded.len() < HANDED_OVER_SCRIPTS && loaded.insert(ScriptDigest::of(text))
+    pub(super) fn find(&self, text: &[u8]) -> Option<&Pattern> {
+        self.patterns.iter().find(|pattern| pattern.text == text)
     }
 
-    /// Whether `pattern` is pending, and not known to be switched.
-    pub(in crate::session) fn is_unset(&self, pattern: &[u8]) -> bool {
-        self.patterns.get(pattern).is_some_and(|pending| !pending.is_set.load(Ordering::Relaxed))
+    /// Returns the patterns that match `key`.
+    pub(super) fn of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Pattern> {
+        self.patterns.iter().filter(|pattern| glob::matches_key(&pattern.text, key))
     }
 
-    pub(in crate::session) fn are_unset(&self, patterns: &[Bytes]) -> bool {
-        patterns.iter().all(|pattern| self.is_unset(pattern))
+    pub(super) fn stage_of(&self, key: &[u8]) -> Stage {
+        self.of(key).map(Pattern::stage).max().unwrap_or(Stage::Relayed)
     }
 
-    /// Whether one of the switches of `key` is known to be set.
-    pub(in crate::session) fn is_switched(&self, key: &[u8]) -> bool {
-        self.of(key).any(|pending| pending.is_set.load(Ordering::Relaxed))
+    /// Whether the commands on `key`, which matches a pattern, are relayed.
+    pub(in crate::session) fn relays(&self, key: &[u8]) -> bool {
+        !self.adopt.pending_patterns().is_empty() && self.stage_of(key) == Stage::Relayed
     }
 
-    /// Returns the pending patterns that are not known to be switched.
-    pub(in crate::session) fn unset(&self) -> Vec<Bytes> {
-        self.patterns.keys().filter(|pattern| self.is_unset(pattern)).cloned().collect()
+    pub(in crate::session) fn relays_all(&self) -> bool {
+        self.patterns.iter().all(|pattern| pattern.is_pending && pattern.stage() == Stage::Relayed)
     }
 
-    /// Reads the switches of `patterns`. Returns whether all are unset, or `None` if the upstream does not show one.
-    pub(in crate::session) async fn read_on_upstream(
-        self: Arc<Self>,
-        patterns: Vec<Bytes>,
-        client: ConnectOptions,
-    ) -> Option<bool> {
-        let found = join_all(patterns.iter().map(|pattern| self.upstream.is_set(pattern, &client))).await;
-        for (pattern, _) in patterns.iter().zip(&found).filter(|(_, is_set)| **is_set == Some(true)) {
-            self.note_switched(pattern);
+    pub(super) fn note_company(&self, pattern: &Pattern, company: Company) {
+        let mut facts = pattern.facts();
+        if std::mem::replace(&mut facts.company, company) == company {
+            return;
         }
 
-        let are_unset = self.are_unset(&patterns);
-        if are_unset && found.contains(&None) { None } else { Some(are_unset) }
-    }
-
-    /// Notes those of `locks` that have no expiry, just before their release.
-    pub(in crate::session) async fn check_expiries(&self, locks: &[Bytes], client: &ConnectOptions) {
-        let check = async |lock: &Bytes| {
-            if self.upstream.lacks_expiry(lock, client).await {
-                self.note_missing_expiry(lock);
-            }
-        };
-        join_all(locks.iter().map(check)).await;
-    }
-
-    pub(super) fn note_missing_expiry(&self, key: &[u8]) {
-        self.note(key, |refusals| refusals.note(Cause::Expiry));
-        if !self.has_logged_expiry.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                key = shown(key),
-                "a pending lock had no expiry, and would end early after the switch: give it one; this is logged once"
-            );
+        facts.is_served |= company.adopts;
+        if company.relays {
+            facts.coverage = Coverage::Outdated;
+        } else if company.adopts_without_shadows {
+            facts.coverage = Coverage::Complete;
         }
+        self.company_changed.notify_one();
     }
 
-    pub(in crate::session) fn note_switched(&self, pattern: &[u8]) {
-        if let Some(pending) = self.patterns.get(pattern) {
-            pending.is_set.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Whether a check has found this script's text missing, and no client has been asked for it.
-    pub(in crate::session) fn may_ask_for(&self, digest: ScriptDigest) -> bool {
-        let is_possible =
-            |pending: &Pending| pending.unseen().get(&digest).is_some_and(|it| it.asking == Asking::Possible);
-        self.patterns.values().any(is_possible)
-    }
-
-    /// Returns whether the caller is the first to ask a client for this script's text.
-    pub(in crate::session) fn begin_asking_for(&self, digest: ScriptDigest) -> bool {
-        let mut is_first = false;
-        for pending in self.patterns.values() {
-            if let Some(call) = pending.unseen().get_mut(&digest) {
-                is_first |= std::mem::replace(&mut call.asking, Asking::Done) == Asking::Possible;
-            }
-        }
-        is_first
-    }
-
-    /// Returns whether no confirmed `adopt switch` wants the texts of the scripts on `keys`.
-    pub(in crate::session) async fn spares_scripts(
-        self: Arc<Self>,
-        keys: Vec<Bytes>,
-        client: ConnectOptions,
-    ) -> Option<bool> {
-        let patterns: BTreeSet<&Bytes> = keys.iter().flat_map(|key| self.adopt.pending_patterns_of(key)).collect();
-        for pattern in patterns {
-            if self.upstream.exists(&scripts_key(pattern), &client).await? {
-                return Some(false);
-            }
-        }
-        Some(true)
-    }
-
-    /// Remembers that the upstream has shown the switch of `key` with this number. Returns `None` if there is none.
-    pub(super) fn note_set(&self, key: &[u8], number: i64) -> Option<()> {
-        let index = usize::try_from(number).ok()?.checked_sub(1)?;
-        self.of(key).nth(index).map(|pending| pending.is_set.store(true, Ordering::Relaxed))
-    }
-
-    /// Notes a finding for the patterns of `key`, if it is pending.
-    pub(in crate::session) fn note(&self, key: &[u8], note: impl Fn(&mut Refusals)) {
-        if self.adopt.is_pending(key) {
-            self.of(key).for_each(|pending| note(&mut pending.refusals()));
-        }
-    }
-
-    /// Notes a finding for every pending pattern.
-    pub(in crate::session) fn note_all(&self, note: impl Fn(&[u8], &mut Refusals)) {
-        self.patterns.iter().for_each(|(pattern, pending)| note(pattern, &mut pending.refusals()));
-    }
-
-    /// Keeps a call of an unseen script, to judge it when its text is known. Returns whether it is the script's first.
-    pub(in crate::session) fn note_unseen(&self, digest: ScriptDigest, words: &[Bytes], database: u32) -> bool {
-        let mut is_first = false;
-        for pending in words.iter().skip(3).flat_map(|word| self.of(word)) {
-            let mut unseen = pending.unseen();
-            if let Some(call) = unseen.get_mut(&digest) {
-                call.raise_numbers(words);
-                continue;
-            }
-            if unseen.len() >= UNSEEN_SCRIPTS {
-                pending.refusals().note(Cause::Scripts);
-                continue;
-            }
-
-            let longest = SCRIPT_BYTES / words.len();
-            let kept = words.iter().map(|word| Bytes::copy_from_slice(word.get(..longest).unwrap_or(word)));
-            let words: Vec<Bytes> = kept.collect();
-            unseen.insert(digest, UnseenCall { raised: words.clone(), words, database, asking: Asking::Unneeded });
-            is_first = true;
-        }
-        is_first
-    }
-
-    pub(in crate::session) fn forget_unseen(&self, digest: ScriptDigest) {
-        for pending in self.patterns.values() {
-            pending.unseen().remove(&digest);
-        }
-    }
-
-    pub(super) fn unseen(&self, pattern: &[u8]) -> Vec<ScriptDigest> {
-        self.patterns.get(pattern).map(|pending| pending.unseen().keys().copied().collect()).unwrap_or_default()
-    }
-
-    /// Judges the kept calls of those scripts that are known by now.
-    pub(super) fn judge_seen(&self, pattern: &[u8], texts: &ScriptTexts) {
-        let Some(pending) = self.patterns.get(pattern) else { return };
-        let seen: Vec<_> = pending.unseen().extract_if(|digest, _| texts.knows(*digest)).collect();
-        for (_, call) in seen {
-            if let Err(error) = self.foresee_kept(&call, texts) {
-                pending.note_refusal(&error);
-            }
-        }
-    }
-
-    fn foresee_kept(&self, call: &UnseenCall, texts: &ScriptTexts) -> Result<(), CommandError> {
-        let foresee = |words: &[Bytes]| match self.adopt.passage(words, usize::MAX, texts, call.database) {
-            Passage::Refused(error) => Err(error),
-            passage => passage.codes().iter().try_for_each(|code| self.foresee(code)),
-        };
-
-        // No client may have sent the copy, so only its ttl counts.
-        let _ = foresee(&call.raised);
-        foresee(&call.words)
-    }
-
-    /// Like [`Self::dry_run`], for code that has run without the guard, and so in an unknown state.
-    pub(in crate::session) fn foresee(&self, code: &LockCode) -> Result<(), CommandError> {
-        for held in code.trial_states() {
-            match code.dry_run_on(held.as_ref(), self.coordinator.wall_clock_ms()) {
-                Ok(found) => self.note(code.resource.as_bytes(), |it| it.note_ttl(found.ttl_ms.unwrap_or(0))),
-                Err(error) if held.is_none() => return Err(error),
-                Err(error @ (CommandError::AdoptedScript { .. } | CommandError::AdoptedData(_))) => return Err(error),
-                // The lock may never have that holder.
-                Err(_) => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns what adoption would make of `code`, which has run on the upstream in this `state`.
-    pub(super) fn dry_run(&self, code: &LockCode, state: &[u8], texts: &ScriptTexts) -> Result<DryRun, CommandError> {
-        for pending in self.of(code.resource.as_bytes()) {
-            let kept = code.digest().and_then(|digest| pending.unseen().remove(&digest));
-            // An expiry depends on the arguments. For other errors, a real state is better evidence than the trials.
-            if let Some(Err(error @ CommandError::AdoptedNoExpiry(_))) =
-                kept.map(|call| self.foresee_kept(&call, texts))
-            {
-                pending.note_refusal(&error);
-            }
-        }
-
-        let largest_ms = self.largest_ttl_ms();
-        match code.dry_run(state, self.coordinator.wall_clock_ms())? {
-            DryRun { ttl_ms: Some(ttl_ms), .. } if ttl_ms > largest_ms => {
-                self.note(code.resource.as_bytes(), |refusals| refusals.note_ttl(ttl_ms));
-                Err(CommandError::AdoptedTtl { command: code.name, largest_ms })
-            }
-            found => Ok(found),
-        }
-    }
-
-    /// Reads the switches on the primaries, for as long as the proxy runs. It may have missed a roll call.
+    /// Keeps the stages current, for as long as the proxy runs.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            sleep(if self.read_all().await { PEER_INTERVAL } else { RECONNECT_MAX }).await;
+            let pause = if self.update_all().await { PEER_INTERVAL } else { RECONNECT_MAX };
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = self.company_changed.notified() => {}
+            }
         }
     }
 
-    /// Returns whether all switches could be read.
-    pub(crate) async fn read_all(&self) -> bool {
-        let reads = self.patterns.iter().map(|(pattern, pending)| self.read(pattern, pending));
-        join_all(reads).await.iter().all(Result::is_ok)
+    /// Returns whether the primaries have answered for all patterns.
+    pub(crate) async fn update_all(&self) -> bool {
+        let patterns = self.patterns.iter().filter(|_| self.adopt.has_shadows);
+        join_all(patterns.map(|pattern| self.update(pattern))).await.iter().all(Result::is_ok)
     }
 
-    async fn read(&self, pattern: &[u8], pending: &Pending) -> Result<(), String> {
+    /// Ends the stage [`Stage::Undecided`] of `key`.
+    pub(super) async fn decide(&self, key: &[u8]) -> Result<(), String> {
+        let undecided = self.of(key).filter(|pattern| pattern.stage() == Stage::Undecided);
+        try_join_all(undecided.map(|pattern| self.update(pattern))).await.map(drop)
+    }
+
+    /// Reads what the primaries store about `pattern`, and moves on to them if nothing prevents that.
+    pub(super) async fn update(&self, pattern: &Pattern) -> Result<(), String> {
+        let met_by = *self.met_by.get_or_init(|| Instant::now() + self.coordinator.answer_time());
         if !self.coordinator.has_primaries() {
             return Err(CommandError::NoPrimaries.to_string());
         }
 
-        if !pending.is_set.load(Ordering::Relaxed) && self.coordinator.is_switched(pattern).await? {
-            pending.is_set.store(true, Ordering::Relaxed);
+        let _turn = pattern.updating.lock().await;
+        let flag = self.in_use_flag(&pattern.text);
+        let (is_switched, in_use) =
+            tokio::try_join!(self.coordinator.is_switched(&pattern.text), self.coordinator.read_flag(&flag))?;
+        Self::note_stored(pattern, is_switched, in_use.is_some());
+
+        if pattern.stage() == Stage::Undecided {
+            sleep_until(met_by).await;
+        }
+        if pattern.stage() == Stage::Undecided {
+            let was_relayed = pattern.facts().coverage == Coverage::Outdated;
+            self.cover(pattern, was_relayed).await?;
+        }
+
+        let is_ending = in_use.is_none_or(|flag| flag.left < self.in_use_time() / 2);
+        if pattern.stage() == Stage::Primaries && is_ending {
+            self.extend_use(&pattern.text).await?;
         }
         Ok(())
     }
 
-    /// Runs at startup. It cannot refuse: a replaced upstream looks the same, and its locks are on the primaries.
-    pub(crate) fn warn_of_set_switches(&self) {
-        for (pattern, _) in self.patterns.iter().filter(|(_, pending)| pending.is_set.load(Ordering::Relaxed)) {
-            tracing::warn!(
-                pattern = shown(pattern),
-                "a pending pattern is already switched: if that is another application's switch, or one from an \
-                 earlier move, a lock can have two holders until all clients use the proxies"
-            );
+    fn note_stored(pattern: &Pattern, is_switched: bool, is_in_use: bool) {
+        let mut facts = pattern.facts();
+        facts.is_switched = is_switched;
+        facts.is_served |= is_switched || is_in_use;
+
+        // The proxy that stored either has marked the earlier locks.
+        if facts.coverage == Coverage::Unknown && (is_switched || is_in_use) {
+            facts.coverage = Coverage::Complete;
+        } else if facts.coverage == Coverage::Unknown && facts.company.may_relay {
+            facts.coverage = Coverage::Outdated;
         }
     }
 
-    /// Reads the switch, and tries whether the primaries can grant.
-    pub(super) async fn check(&self, pattern: &[u8]) -> Findings {
-        let Some(pending) = self.patterns.get(pattern) else { return Findings::default() };
-        for call in pending.unseen().values_mut().filter(|call| call.asking == Asking::Unneeded) {
-            call.asking = Asking::Possible;
+    /// Marks `pattern` for as long as its locks on the upstream may last. If it `was_relayed`, some may yet arrive there.
+    pub(super) async fn cover(&self, pattern: &Pattern, was_relayed: bool) -> Result<(), String> {
+        let max_ttl = Duration::from_millis(self.max_ttl.ttl().as_millis());
+        let longest = self.upstream.longest_lock(&pattern.text, &self.adopt).await.unwrap_or(Some(max_ttl));
+        if was_relayed || longest.is_some() {
+            pattern.mark.extend(longest.unwrap_or_default().max(max_ttl)).await?;
         }
 
-        let trial = timeout(SWITCH_CHECK_TIME, async {
-            self.read(pattern, pending).await?;
-            self.coordinator.check_can_grant().await
-        });
-        let trial = trial.await.unwrap_or_else(|_| Err(format!("no quorum has answered within {SWITCH_CHECK_TIME:?}")));
-
-        let mut refusals = pending.refusals().clone();
-        if !pending.unseen().is_empty() {
-            refusals.note(Cause::Scripts);
+        let mut facts = pattern.facts();
+        if !facts.company.relays {
+            facts.coverage = Coverage::Complete;
+            tracing::info!(pattern = shown(&pattern.text), "new locks of a pattern begin on the primaries");
         }
-        Findings {
-            is_switched: pending.is_set.load(Ordering::Relaxed),
-            causes: refusals.causes(self.largest_ttl_ms()).map(str::to_owned).collect(),
-            names: refusals.names().collect(),
-            failure: trial.err().unwrap_or_default(),
-        }
+        Ok(())
     }
 
-    /// Repeats a change on the primaries, once the upstream has made it.
-    pub(in crate::session) async fn change(&self, SwitchChange { pattern, is_set, upstream }: SwitchChange) -> Reply {
-        let Ok(Some(reply)) = timeout(UPSTREAM_HANG_TIME, upstream.get()).await else {
-            return Reply::Error("UPSTREAMDOWN a switch needs the upstream, and may have changed there".into());
-        };
-        if reply.starts_with(b"-") {
-            return Reply::Relayed(reply);
-        }
-
-        let stored = match (is_set, self.coordinator.has_primaries()) {
-            (true, true) => self.coordinator.set_switch(&pattern).await,
-            (false, true) => self.coordinator.clear_switch(&pattern).await,
-            (true, false) => Err(CommandError::NoPrimaries.to_string()),
-            (false, false) => Ok(()),
-        };
-        stored.map_or_else(|reason| Reply::Error(reason.into()), |()| Reply::OK)
+    /// Keeps the proxies of this upstream from relaying `pattern`, once they have read the flag.
+    pub(super) async fn extend_use(&self, pattern: &[u8]) -> Result<(), String> {
+        self.coordinator.extend_flag(&self.in_use_flag(pattern), self.in_use_time(), 0).await
     }
 
-    fn of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Pending> {
-        self.adopt.pending_patterns_of(key).filter_map(|pattern| self.patterns.get(pattern))
+    fn in_use_flag(&self, pattern: &[u8]) -> Vec<u8> {
+        [b"in-use:", self.upstream.tag().as_bytes(), b":", pattern].concat()
     }
 
-    fn largest_ttl_ms(&self) -> u64 {
-        self.coordinator.longest_adopted(self.max_ttl.ttl())
+    fn in_use_time(&self) -> Duration {
+        IN_USE_TIME.max(Duration::from_millis(4 * self.max_ttl.ttl().as_millis()))
     }
 }

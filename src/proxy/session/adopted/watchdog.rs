@@ -7,33 +7,30 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::serve;
-use crate::command::adopt::{LockCode, Renewals, UpstreamReply, Watchdog, shown};
+use crate::command::adopt::{LockCode, Renewals, Watchdog, shown};
 use crate::coordinator::ClientPresence;
 use crate::limits::{WATCHDOG_RETRY_TIME, WATCHDOG_TIMEOUT};
 use crate::protocol::Reply;
 use crate::session::Service;
+use crate::session::upstream::UpstreamLink;
 
 /// Whether the caller still held a lock, which has then been renewed, or why that is undecided.
 type Renewal = Result<bool, String>;
 
 /// Renews the locks of one watchdog call concurrently, and returns the reply.
-pub(super) async fn renew(
-    renewals: Renewals,
-    upstream: UpstreamReply,
-    mut pending: impl Iterator<Item = Option<UpstreamReply>>,
-    service: Arc<Service>,
-) -> Reply {
-    let Renewals { watchdog, adopted, is_adopted, .. } = renewals;
+pub(super) async fn renew(renewals: Renewals, link: Option<UpstreamLink>, service: Arc<Service>) -> Reply {
+    let Renewals { watchdog, adopted, relayed, is_adopted } = renewals;
     let deadline = Instant::now() + WATCHDOG_TIMEOUT;
+    let relayed = OptionFuture::from(link.as_ref().zip(relayed).map(|(link, words)| link.ask(words)));
     let (adopted, relayed) = tokio::join!(
-        join_all(adopted.into_iter().map(|code| renew_adopted(code, pending.next().flatten(), &service, deadline))),
-        timeout_at(deadline, upstream.get()),
+        join_all(adopted.into_iter().map(|code| renew_adopted(code, link.clone(), &service, deadline))),
+        timeout_at(deadline, relayed),
     );
-    let relayed = relayed.ok().flatten().unwrap_or_default();
+    let relayed = relayed.ok().flatten().flatten().unwrap_or_default();
     let mut adopted = adopted.into_iter();
     let mut relayed = results_in(&relayed);
     let mut replies = is_adopted.into_iter().map(|is_adopted| {
@@ -49,7 +46,7 @@ pub(super) async fn renew(
 
 async fn renew_adopted(
     code: LockCode,
-    pending: Option<UpstreamReply>,
+    link: Option<UpstreamLink>,
     service: &Arc<Service>,
     deadline: Instant,
 ) -> Renewal {
@@ -58,7 +55,7 @@ async fn renew_adopted(
     // A task of its own, because a proposal must not be cancelled when the reply is due.
     let renewal = tokio::spawn(async move {
         let presence = Arc::<ClientPresence>::default();
-        let mut serving = pin!(serve(&code, pending, &service, &presence));
+        let mut serving = pin!(serve(&code, link.as_ref(), &service, &presence));
         if let Ok(outcome) = timeout(WATCHDOG_RETRY_TIME, &mut serving).await {
             return outcome.replies;
         }

@@ -1,4 +1,4 @@
-//! Intercepts requests on adopted locks. They are handled like the proxy's own commands and never relayed. Relayed
+//! Intercepts requests on adopted locks. They are handled like the proxy's own commands. Relayed
 //! requests are inspected for scripts, and for lock code on other keys.
 //!
 //! There are two kinds of transaction. One that **watches a lock** is handled entirely by the proxy, from WATCH to
@@ -7,8 +7,6 @@
 //! has executed its part, and their replies are interleaved with the upstream's. A lock is therefore released after the
 //! writes that it protects, and not at all if those are discarded. For the same reason it may take a lock only if it has
 //! no other commands: they would run before the previous holder has finished.
-//!
-//! Until the switch, a pending lock's commands are [queued on the upstream](super::queuing) instead, where that is safe.
 
 use std::sync::Arc;
 
@@ -16,28 +14,23 @@ use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
 
 use super::barrier::ABORTED;
-use super::journal::Role;
-use super::pending::{Way, asks_for_topology, is_subscription, words_in};
-use super::switch_watch::SwitchWatch;
+use super::rehearsal::asks_for_topology;
 use super::{InternalRequest, ReadFor, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::adopt::{
-    Adopt, Adopted, Cause, ExecElement, LockCode, RelayedCall, RelayedLock, ScriptDigest, ScriptTexts, SwitchKeys,
-    Touch, UpstreamReply, Watchdog, shown, touches,
+    Adopt, Adopted, ExecElement, LockCode, RelayedCall, ScriptDigest, Touch, Watchdog, shown, touches,
 };
-use crate::command::{CommandError, Effect, LockCommand};
+use crate::command::{CommandError, LockCommand};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES, LOCK_SCRIPT_BYTES};
-use crate::lock::{Moment, Resource};
-use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Version, Words, encode_request};
-use crate::relay::Credentials;
+use crate::lock::Moment;
+use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Words, encode_request};
 use crate::router::Route;
 use crate::session::Service;
-use crate::session::adopted::pending::{self, Ran};
 use crate::session::client::ClientStream;
 use crate::session::mode::ConnectionState;
 
 pub(super) const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";
 
-const TAKEN_ALONE: &str = "a transaction that takes it can have no other commands, and watch no other key";
+pub(super) const TAKEN_ALONE: &str = "a transaction that takes it can have no other commands, and watch no other key";
 
 const ABORTED_TAKE: &str = "EXECABORT Transaction discarded because it takes a lock that the proxy's setting `adopt` \
     keeps apart from other commands. Take the lock first, with a separate command";
@@ -58,12 +51,7 @@ pub(super) struct LockTransaction {
     codes: Vec<LockCode>,
     /// Describes how to assemble the reply to `EXEC`. There is one entry per queued lock command: where its reply comes
     /// from, and how many ordinary commands, which the upstream answers, follow it before the next lock command.
-    /// The source is `None` for one of `guarded`.
-    queued: Vec<(Option<ExecElement>, usize)>,
-    /// The commands that are queued on the upstream inside the guard.
-    guarded: Vec<LockCode>,
-    /// The guarded command that the upstream's next reply answers.
-    sent: Option<LockCode>,
+    queued: Vec<(ExecElement, usize)>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -98,34 +86,19 @@ impl LockTransaction {
         self.check_capacity(&parts)?;
         let locks: Vec<usize> = parts.into_iter().map(|part| self.append(part)).collect();
         let element = if let [lock] = locks[..] { ExecElement::Lock(lock) } else { ExecElement::Sum(locks) };
-        self.queued.push((Some(element), 0));
+        self.queued.push((element, 0));
         Ok(RelayEvent::Reply(Reply::Status("QUEUED".into())))
     }
 
     /// Counts a command if the upstream's `reply` shows that it is queued. Dragonfly rejects some and still runs the others.
-    /// Returns a guarded command that was not queued.
-    pub(super) fn note_reply(&mut self, reply: &[u8]) -> Option<LockCode> {
-        let sent = self.sent.take();
-        if reply != b"+QUEUED\r\n" {
-            return sent;
-        }
-
-        self.note_queued(sent);
-        None
-    }
-
-    /// Counts a command that is queued on the upstream, with its code if that is inside the guard.
-    pub(super) fn note_queued(&mut self, guarded: Option<LockCode>) {
-        if let Some(code) = guarded {
-            self.guarded.push(code);
-            self.queued.push((None, 0));
-        } else if let Some((_, relayed_after)) = self.queued.last_mut() {
+    pub(super) fn note_reply(&mut self, reply: &[u8]) {
+        if let Some((_, relayed_after)) = self.queued.last_mut().filter(|_| reply == b"+QUEUED\r\n") {
             *relayed_after += 1;
         }
     }
 
     fn check_capacity(&self, parts: &[LockCode]) -> Result<(), CommandError> {
-        let size: usize = self.codes.iter().chain(&self.guarded).chain(parts).map(LockCode::size).sum();
+        let size: usize = self.codes.iter().chain(parts).map(LockCode::size).sum();
         let is_full = self.queued.len().max(self.codes.len()) + parts.len() > ADOPTED_QUEUED;
         match parts.first().filter(|_| is_full || size > ADOPTED_QUEUED_BYTES) {
             Some(code) => {
@@ -150,44 +123,6 @@ impl LockTransaction {
         self.codes.len() - 1
     }
 
-    /// Takes the guards' replies out of the upstream's, and holds back the commands whose lock has moved. Returns whether that
-    /// is all of them.
-    fn resolve_guarded(&mut self, relayed: &mut Vec<Bytes>, service: &Service, version: Version) -> bool {
-        let following: usize = self.queued.iter().map(|(_, relayed_after)| relayed_after).sum();
-        let mut position = relayed.len().saturating_sub(following + self.guarded.len());
-        let mut have_all_moved = !self.guarded.is_empty();
-        let mut guarded = std::mem::take(&mut self.guarded).into_iter();
-        let mut queued = std::mem::take(&mut self.queued);
-
-        // Adoption evaluates a lock's commands together, on its state before the first.
-        let mut ran = Self::default();
-        let mut states = Vec::new();
-        for (element, relayed_after) in &mut queued {
-            if element.is_none()
-                && position < relayed.len()
-                && let Some(code) = guarded.next()
-            {
-                let outcome = pending::read(&code, relayed.remove(position), service);
-                have_all_moved &= outcome.is_none();
-                *element = Some(match outcome {
-                    None => ExecElement::Lock(self.append(code)),
-                    Some(Err(error)) => encoded(&error, version),
-                    Some(Ok(Ran { state, replies })) => {
-                        if ran.append(code) == states.len() {
-                            states.push(state);
-                        }
-                        encoded(replies.first().unwrap_or(&Reply::Null), version)
-                    }
-                });
-            }
-            position += *relayed_after;
-        }
-
-        ran.codes.iter().zip(states).for_each(|(code, state)| pending::judge(code, &state, service));
-        self.queued = queued;
-        have_all_moved
-    }
-
     /// Converts the transaction into one request that runs its queued lock commands. `relayed` holds the elements of
     /// the upstream's reply to `EXEC` for the transaction's other commands. They are interleaved with the lock
     /// commands' replies in request order.
@@ -196,7 +131,7 @@ impl LockTransaction {
         let mut relayed = relayed.into_iter().map(ExecElement::Upstream);
         let mut elements: Vec<_> = relayed.by_ref().take(before).collect();
         for (element, relayed_after) in self.queued {
-            elements.extend(element);
+            elements.push(element);
             elements.extend(relayed.by_ref().take(relayed_after));
         }
         if !self.codes.is_empty() {
@@ -213,41 +148,6 @@ impl UpstreamRelay {
     /// Returns the adopted locks that the client's open transaction watches or has queued commands for.
     pub(in crate::session) fn transaction_locks(&self) -> &[LockCode] {
         self.transaction.as_ref().map_or(&[], |transaction| &transaction.codes)
-    }
-
-    pub(super) fn check_transaction_capacity(&self, parts: &[LockCode]) -> Result<(), CommandError> {
-        self.transaction.as_deref().unwrap_or(&LockTransaction::default()).check_capacity(parts)
-    }
-
-    /// Queues a pending lock's command in the upstream's transaction, inside the guard.
-    pub(super) fn queue_guarded(
-        &mut self,
-        session: &SessionView<'_>,
-        words: &[Bytes],
-        watch: SwitchWatch,
-    ) -> Result<(), CommandError> {
-        let service = session.service;
-        let adopt = service.adopt.as_ref().ok_or(CommandError::Syntax)?;
-        let codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts);
-        let code =
-            codes.and_then(|mut codes| codes.pop().ok_or(CommandError::Syntax)).inspect_err(|_| self.mode.poison())?;
-        self.note_pending(words, adopt, service);
-        self.check_names(std::slice::from_ref(&code), service, service.clock.now());
-
-        // Behind the watch, all guards must find the same switch, even if the proxy has just learned of one.
-        let request = if watch == SwitchWatch::Active {
-            code.for_upstream(&adopt.switches(code.resource.as_bytes()), None, SwitchKeys::Declared)
-        } else {
-            service.switches.request_for(&code, SwitchKeys::Declared)
-        };
-        let mut encoded = BytesMut::new();
-        encode_request(&request.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut encoded);
-        self.internal_requests.extend_from_slice(&encoded);
-        self.mode.sent(Effect::None);
-        self.record_guard(encoded, &code);
-
-        self.transaction.get_or_insert_default().sent = Some(code);
-        Ok(())
     }
 
     /// Intercepts the request that starts with `head` if it belongs to a transaction on adopted locks and the proxy
@@ -287,24 +187,16 @@ impl UpstreamRelay {
         }
 
         let service = session.service;
-        let adopt = service.adopt.as_ref()?;
         // The upstream checks a WATCH before the lock is taken, too.
-        let watches_data = self.client_state.is_watching() && self.watched_pending().is_none();
+        let watches_data = self.client_state.is_watching();
         let transaction = self.transaction.as_mut().filter(|_| watches_data || !self.has_relayed_only_multi)?;
-        for code in transaction.codes.iter_mut().chain(&mut transaction.guarded) {
-            let is_take = code.is_take(service.coordinator.wall_clock_ms());
-            code.follows_data = !is_take;
-            if !is_take {
-                continue;
-            }
-
-            let key = code.resource.as_bytes();
-            let error = transaction_error(code, TAKEN_ALONE);
-            if !adopt.is_pending(key) || service.switches.is_switched(key) {
-                service.report_refused(Some(session.connection.client()), "exec", key, &error);
+        for code in &mut transaction.codes {
+            if code.is_take(service.coordinator.wall_clock_ms()) {
+                let error = transaction_error(code, TAKEN_ALONE);
+                service.report_refused(Some(session.connection.client()), "exec", code.resource.as_bytes(), &error);
                 return Some(ABORTED_TAKE);
             }
-            service.report_future_refusal(&[key], "exec", &error);
+            code.follows_data = true;
         }
         None
     }
@@ -320,39 +212,24 @@ impl UpstreamRelay {
         let adopt = session.service.adopt.as_ref()?;
         let limits = &session.service.limits;
         let unseen = client.input.get_mut(self.send_len..).unwrap_or_default();
+        let relays_all = session.service.switches.relays_all();
         if head.word(0) == b"script" {
-            let is_whole = prepare_script_command(unseen, head, &session.service.scripts);
+            let is_hidden = |digest| !relays_all && !session.service.scripts.knows(digest);
+            let is_whole = prepare_script_command(unseen, head, is_hidden);
             return (!is_whole && unseen.len() <= limits.request_bytes).then_some(RelayStep::ReadMore);
         }
-        if asks_for_topology(head)
-            && let Some(step) = self.refuse_topology(adopt, session, head)
-        {
-            return Some(step);
-        }
-        if (head.word(0), head.words) == (b"multi", 1)
-            && !adopt.pending_patterns().is_empty()
-            && let Some(step) = self.watch_before_multi(adopt, unseen, session)
-        {
-            return Some(step);
-        }
-        let is_awaited = (is_subscription(head) || (head.word(0), head.words) == (b"client", 3))
-            && !adopt.pending_patterns().is_empty();
-        if is_awaited && unseen.len() <= limits.request_bytes && words_in(unseen).is_none() {
-            return Some(RelayStep::ReadMore);
+        if asks_for_topology(head) && !relays_all {
+            return self.refuse_topology(session, head);
         }
 
         // Look no further than the limit, so that a refusal does not depend on how much input has arrived.
         let inspected = unseen.get(..limits.request_bytes).unwrap_or(unseen);
-        let touch = self.touch(adopt, inspected, head);
+        let touch = if relays_all { Touch::None } else { self.touch(adopt, inspected, head, session.service) };
         self.uses_adopted |= touch == Touch::Some;
-        match self.way_of(adopt, unseen, head, touch, session) {
-            Way::Relayed => return None,
-            Way::Step(step) => return Some(step),
-            Way::Adopted => {}
-        }
 
         match touch {
-            Touch::None => None,
+            Touch::None if adopt.pending_patterns().is_empty() => None,
+            Touch::None => self.prepare_rehearsal(adopt, unseen, head, session),
             Touch::Incomplete if unseen.len() <= limits.request_bytes => Some(RelayStep::ReadMore),
             _ if !self.can_accept_local(session) => {
                 self.arm_reply_deadline();
@@ -378,10 +255,8 @@ impl UpstreamRelay {
 
     /// Keeps a cluster client from finding the nodes once locks live on the primaries, since it would lock past the proxy.
     /// A standalone upstream would answer with an error too, so its mode need not be known.
-    fn refuse_topology(&mut self, adopt: &Adopt, session: &SessionView<'_>, head: &Head) -> Option<RelayStep> {
-        let is_all_on_upstream =
-            adopt.patterns().is_empty() && session.service.switches.are_unset(adopt.pending_patterns());
-        if is_all_on_upstream || self.mode.state() == ConnectionState::Closing {
+    fn refuse_topology(&mut self, session: &SessionView<'_>, head: &Head) -> Option<RelayStep> {
+        if self.mode.state() == ConnectionState::Closing {
             return None;
         }
 
@@ -393,7 +268,7 @@ impl UpstreamRelay {
     }
 
     /// Whether an `EVALSHA` must wait for its script. Behind a balancer, the client may have loaded it through another proxy.
-    pub(super) fn awaits_script(&mut self, adopt: &Adopt, request: &[u8], service: &Service) -> bool {
+    fn awaits_script(&mut self, adopt: &Adopt, request: &[u8], service: &Service) -> bool {
         match self.script_lookup {
             // Idle → Running.
             ScriptLookup::Idle => {
@@ -409,60 +284,8 @@ impl UpstreamRelay {
         matches!(self.script_lookup, ScriptLookup::Running(_))
     }
 
-    /// Passes the names in a command to the checks that warn of them.
-    pub(in crate::session) fn check_names(&self, codes: &[LockCode], service: &Service, now: Moment) {
-        for code in codes {
-            let is_pending = service.adopt.as_ref().is_some_and(|adopt| adopt.is_pending(code.resource.as_bytes()));
-            let credentials = (!is_pending).then_some(&self.client_state.identity().credentials);
-            // An operator's GET in the wrong database must not prevent the switch.
-            if is_pending && code.is_read_only() {
-                continue;
-            }
-
-            self.check_name(&code.resource, credentials, service, now);
-        }
-    }
-
-    /// With `credentials`, the name is also looked up on the upstream.
-    pub(super) fn check_name(
-        &self,
-        lock: &Resource,
-        credentials: Option<&Credentials>,
-        service: &Service,
-        now: Moment,
-    ) {
-        let name = lock.as_bytes();
-        service.switches.note(name, |refusals| refusals.note_name(name, self.database()));
-        if service.name_checks.note(lock, self.database(), credentials, now) {
-            service.switches.note(name, |refusals| refusals.note(Cause::Databases));
-        }
-    }
-
-    fn relayed_call<'a>(&self, request: &'a [u8], service: &'a Service) -> RelayedCall<'a> {
+    pub(super) fn relayed_call<'a>(&self, request: &'a [u8], service: &'a Service) -> RelayedCall<'a> {
         RelayedCall { request, database: self.database(), adopt: service.adopt.as_deref(), texts: &service.scripts }
-    }
-
-    /// Lists a pending lock too, so that a ttl above `max_ttl_ms` shows before the switch, and loads its script.
-    fn note_pending(&mut self, words: &[Bytes], adopt: &Adopt, service: &Service) {
-        if adopt.pending_patterns().is_empty() || !adopt.is_pending(adopt.key_in(words)) {
-            return;
-        }
-
-        if let [name, text, ..] = words
-            && matches!(&name.to_ascii_lowercase()[..], b"eval" | b"eval_ro")
-        {
-            self.load_script(text, service);
-        }
-        if words.len() > 2
-            && adopt.read_renewals(words, service.limits.key_bytes, &service.scripts).is_none()
-            && ![&b"del"[..], b"unlink"]
-                .iter()
-                .any(|name| words.first().is_some_and(|it| it.eq_ignore_ascii_case(name)))
-        {
-            let mut request = BytesMut::new();
-            encode_request(&words.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut request);
-            service.survey.note_lock(adopt.key_in(words), &self.relayed_call(&request, service), 1);
-        }
     }
 
     pub(super) fn database(&self) -> u32 {
@@ -474,11 +297,12 @@ impl UpstreamRelay {
     /// Besides requests that name an adopted key, these are two of Redisson's. The `DEL` of a latch must not depend on the
     /// upstream. Nor must a batch of renewals, even without an adopted lock: after an error Redisson skips its other
     /// batches.
-    fn touch(&self, adopt: &Adopt, bytes: &[u8], head: &Head) -> Touch {
+    fn touch(&self, adopt: &Adopt, bytes: &[u8], head: &Head, service: &Service) -> Touch {
+        let is_served = |key: &[u8]| adopt.matches(key) && !self.relays(key, service);
         let is_alone = || self.mode.state() == ConnectionState::Normal && self.transaction.is_none();
         match head.word(0) {
             b"del" if head.words == 2 && is_alone() => {
-                return touches(bytes, head.words, |key| adopt.matches(key) || adopt.has_latch(key));
+                return touches(bytes, head.words, |key| is_served(key) || adopt.has_latch(key));
             }
             name @ (b"eval" | b"evalsha") if head.words >= 6 && is_alone() => match Watchdog::is_batch(name, bytes) {
                 Some(true) => return Touch::Some,
@@ -487,7 +311,7 @@ impl UpstreamRelay {
             },
             _ => {}
         }
-        touches(bytes, head.words, |key| adopt.matches(key))
+        touches(bytes, head.words, is_served)
     }
 
     /// Refuses a request without decoding it.
@@ -510,36 +334,35 @@ impl UpstreamRelay {
         let service = session.service;
         let name = shown(words.first()?).to_ascii_lowercase();
         let adopt = service.adopt.as_ref()?;
-        self.note_pending(words, adopt, service);
-        self.use_up_caching();
         let database = self.database();
         // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
         let authorize = |codes: &[LockCode]| session.connection.authorize(|rights| rights.check_adopted(codes));
         let read = || {
             let mut codes = adopt.read_all(words, service.limits.key_bytes, &service.scripts)?;
             for code in &mut codes {
-                adopt.check_guardable(code, database)?;
+                if adopt.has_shadows {
+                    code.check_database(database)?;
+                }
                 code.arrived = arrived;
                 code.dequeued = Some(service.clock.now());
             }
             authorize(&codes).map(|()| codes)
         };
         if let Some(transaction) = self.transaction.as_mut().filter(|_| name == "exec") {
-            transaction.codes.iter_mut().chain(&mut transaction.guarded).for_each(|code| code.arrived = arrived);
+            transaction.codes.iter_mut().for_each(|code| code.arrived = arrived);
         }
         let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
         let watched = watched.map(|code| code.resource.clone());
         let is_relayed = self.mode.state() == ConnectionState::Transaction;
         let taken = match (name.as_str(), words) {
             ("exec", _) if is_relayed => {
-                self.note_exec(arrived, service);
+                self.sequence = None;
                 self.gate = RequestGate::AwaitingReply(InternalRequest::Exec);
                 encode_request(&[b"EXEC"], &mut self.internal_requests);
                 self.mode.sent_internal();
                 return None;
             }
-            ("publish", [_, channel, message]) if is_relayed => self.hold_back_publish(channel, message),
-            _ if is_relayed => read().and_then(|parts| self.hold_back(parts, service)),
+            _ if is_relayed => read().and_then(|parts| self.transaction.get_or_insert_default().queue(parts)),
             _ if watched.is_some() => self.take_while_watching(&name, words, adopt.key_in(words), read),
             // The upstream is unreachable, but libraries must be able to load the script that releases their lock.
             ("script", [_, _, text]) => {
@@ -554,7 +377,7 @@ impl UpstreamRelay {
             _ => match adopt.read_renewals(words, service.limits.key_bytes, &service.scripts) {
                 Some(renewals) => renewals.map(|mut renewals| {
                     renewals.adopted.iter_mut().for_each(|code| code.arrived = arrived);
-                    RelayEvent::Routed(route(Adopted::Renewals(renewals, UpstreamReply::default())))
+                    RelayEvent::Routed(route(Adopted::Renewals(renewals)))
                 }),
                 None => read().map(standalone_event),
             },
@@ -574,23 +397,6 @@ impl UpstreamRelay {
             RelayEvent::Routed(route) if !is_relayed => self.admit(session, route),
             event => Some(event),
         }
-    }
-
-    /// Holds back a `PUBLISH` in a transaction that watches a pending lock.
-    fn hold_back_publish(&mut self, channel: &[u8], message: &[u8]) -> Result<RelayEvent, CommandError> {
-        let watched = Resource::new(self.watched_pending().ok_or(CommandError::Syntax)?, usize::MAX)?;
-        self.transaction.get_or_insert_default().queue(vec![LockCode::publish(watched, channel, message)])
-    }
-
-    fn hold_back(&mut self, parts: Vec<LockCode>, service: &Service) -> Result<RelayEvent, CommandError> {
-        let event = self.transaction.get_or_insert_default().queue(parts.clone())?;
-
-        // That is an error which leaves the transaction as it is.
-        if parts.iter().all(|code| code.name != "watch") {
-            self.discard_if_split(&parts, service);
-            self.begin_entry(|| Role::HeldBack(parts));
-        }
-        Ok(event)
     }
 
     fn begin_watching(&mut self, mut code: LockCode) -> Result<RelayEvent, CommandError> {
@@ -657,23 +463,14 @@ impl UpstreamRelay {
 
     /// Handles the upstream's `EXEC` reply for a transaction that mixes relayed commands with lock commands. If the
     /// upstream ran the relayed ones, the lock commands run next. Otherwise the reply goes to the client unchanged.
-    pub(super) fn executed(&mut self, answer: BytesMut, service: &Service) -> RelayEvent {
+    pub(super) fn executed(&mut self, answer: BytesMut) -> RelayEvent {
         self.mode.discarded();
         self.client_state.unwatched();
-        self.end_transaction();
         let transaction = self.transaction.take().filter(|transaction| !transaction.queued.is_empty());
-        let Some((mut transaction, mut relayed)) =
-            transaction.zip(elements_of(&answer, self.upstreams.reply_nesting()))
-        else {
-            return RelayEvent::ReplyEncoded(answer);
-        };
-
-        // The upstream's WATCH does not see a lock on the primaries.
-        let has_moved = transaction.resolve_guarded(&mut relayed, service, self.mode.version());
-        if has_moved && self.watched_pending().is_some() {
-            return RelayEvent::Reply(Reply::NullArray);
+        match transaction.zip(elements_of(&answer, self.upstreams.reply_nesting())) {
+            Some((transaction, relayed)) => transaction.into_event(relayed),
+            None => RelayEvent::ReplyEncoded(answer),
         }
-        transaction.into_event(relayed)
     }
 
     /// Inspects a request that is about to be forwarded to the upstream, at offset `begin` of the client's input.
@@ -692,15 +489,16 @@ impl UpstreamRelay {
         let service = session.service;
         let longest = if service.adopt.is_some() { service.limits.request_bytes } else { LOCK_SCRIPT_BYTES };
         let request = client.input.get_mut(begin..).unwrap_or_default();
-        if service.adopt.as_ref().is_some_and(|adopt| !adopt.pending_patterns().is_empty()) {
-            self.note_for_switch(head, request, service);
+        let idiom = service.scripts.inspect_relayed(request, head, longest);
+        if let Some(adopt) = service.adopt.as_ref().filter(|adopt| !adopt.pending_patterns().is_empty())
+            && self.rehearse(adopt, request, head, session)
+        {
+            return;
         }
 
-        if let Some(lock) = service.scripts.inspect_relayed(request, head, longest, service.adopt.as_deref()) {
-            service.report_relayed_lock(&lock, session.connection.client());
-            if let RelayedLock::Unadopted(idiom) = lock
-                && let Some(calls) = service.survey.sample_lock(&idiom.key)
-            {
+        if let Some(idiom) = idiom {
+            service.counters.unadopted_locks.increment();
+            if let Some(calls) = service.survey.sample_lock(&idiom.key) {
                 service.log_once.report_unadopted(&idiom, session.connection.client());
                 service.survey.note_lock(&idiom.key, &self.relayed_call(request, service), calls);
             }
@@ -721,10 +519,10 @@ impl UpstreamRelay {
 /// In `SCRIPT EXISTS`, each digest whose script the proxy has not cached is overwritten with one that no server knows,
 /// so that the client loads the script again. Otherwise the upstream would report it as loaded, and the proxy, which
 /// needs its text, would return `NOSCRIPT` inside a transaction, where a library cannot recover.
-fn prepare_script_command(bytes: &mut [u8], head: &Head, scripts: &ScriptTexts) -> bool {
+fn prepare_script_command(bytes: &mut [u8], head: &Head, is_hidden: impl Fn(ScriptDigest) -> bool) -> bool {
     let Some(words) = words_in(bytes) else { return false };
     if head.word(1) == b"exists" {
-        hide_digests(bytes, words.len(), |digest| !scripts.knows(digest));
+        hide_digests(bytes, words.len(), is_hidden);
     }
     true
 }
@@ -760,19 +558,17 @@ pub(in crate::session) fn elements_of(reply: &[u8], nesting: usize) -> Option<Ve
     Some(elements)
 }
 
-/// Decodes the reply to a guarded command that was not queued. After an error in a transaction, Dragonfly runs it immediately.
-pub(super) fn unqueued_reply(code: &LockCode, reply: Bytes, service: &Service) -> RelayEvent {
-    match pending::read(code, reply, service) {
-        Some(Ok(mut ran)) => RelayEvent::Reply(ran.replies.pop().unwrap_or(Reply::Null)),
-        Some(Err(failure)) => RelayEvent::Reply(failure),
-        None => error(ABORTED),
+/// Returns the words of the request at the start of `input`, if all have arrived.
+pub(super) fn words_in(input: &[u8]) -> Option<Vec<Bytes>> {
+    let mut request = Words::of(input);
+    let mut words = Vec::new();
+    loop {
+        match request.next(usize::MAX) {
+            NextWord::Word(word) => words.push(word),
+            NextWord::End => return Some(words.into_iter().map(|word| word.into_owned().into()).collect()),
+            NextWord::Long | NextWord::Incomplete => return None,
+        }
     }
-}
-
-fn encoded(reply: &Reply, version: Version) -> ExecElement {
-    let mut bytes = BytesMut::new();
-    reply.encode(version, &mut bytes);
-    ExecElement::Upstream(bytes.freeze())
 }
 
 fn route(command: Adopted) -> Route {
@@ -793,6 +589,6 @@ fn error(text: &'static str) -> RelayEvent {
 
 /// Builds the error for a transaction on the lock of `code` that the proxy cannot run. `rule` describes the restriction
 /// that it violates.
-fn transaction_error(code: &LockCode, rule: &'static str) -> CommandError {
+pub(super) fn transaction_error(code: &LockCode, rule: &'static str) -> CommandError {
     CommandError::AdoptedTransaction(shown(code.resource.as_bytes()), rule)
 }

@@ -19,7 +19,6 @@ use super::Probe;
 use super::deferred::PendingWrite;
 use super::moving::WaitMark;
 use super::requests::RelayStep;
-use super::switch_watch::{Exchange, SwitchWatch};
 use super::{LastRequest, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::command::table::{self, LocalCommand};
 use crate::command::{CommandError, Durability, Effect, LeftState, LockCommand, Relayed, Topic};
@@ -48,8 +47,6 @@ pub(super) enum ReadFor {
     /// The request is a command or script on an adopted lock that may run now, or is part of a transaction with such a
     /// lock.
     Adopted,
-    /// The request is a pending lock's code in a transaction, and is queued on the upstream inside the guard.
-    Guarded(SwitchWatch),
     /// The request is a lock command that cannot run in this connection state: in a transaction or subscription, or
     /// while replies are switched off.
     Misplaced(ConnectionState),
@@ -84,8 +81,6 @@ pub(super) enum InternalRequest {
     /// The `AUTH` and `SELECT` that restore the configured credentials and database after a client's `RESET` or
     /// `AUTH`. The number is how many of their replies are outstanding.
     Credentials(usize),
-    /// A step towards running a request on pending keys behind a `WATCH` of their switch.
-    SwitchWatch(Box<Exchange>),
 }
 
 /// Length in hex digits of the random nonce that the proxy sends with `ECHO` as an ordering barrier.
@@ -215,9 +210,6 @@ impl UpstreamRelay {
         match purpose {
             ReadFor::Running => self.take_command(session, request),
             ReadFor::Adopted => self.take_lock_code(session, &request.arguments, client.arrival()),
-            ReadFor::Guarded(watch) => {
-                self.queue_guarded(session, &request.arguments, watch).err().map(RelayEvent::refuse)
-            }
             ReadFor::Misplaced(state) => self.refuse_misplaced(session, state, request),
             ReadFor::DiscardingTransaction(error) => {
                 self.gate = RequestGate::AwaitingReply(InternalRequest::Discard(error));
@@ -303,7 +295,7 @@ impl UpstreamRelay {
     /// can be expected: an earlier `ECHO` is still unanswered, the connection is still being opened, or the upstream
     /// has recently failed.
     fn is_barrier_futile(&mut self) -> bool {
-        // A connection that is still opening here was started to publish a message, not for a request of the client.
+        // A connection that is still opening here was started for a lock command, not for a request of the client.
         if self.is_answer_late() || matches!(self.connection, UpstreamConnection::Opening(_)) {
             return true;
         }
@@ -381,15 +373,11 @@ impl UpstreamRelay {
             }
             InternalRequest::Barrier { pending, .. } => Some(self.refuse_with(session, answer, &pending)),
             InternalRequest::Merge(merge) => Some(RelayEvent::ReplyEncoded(merge.merge(&answer, self.mode.version()))),
-            InternalRequest::SwitchWatch(exchange) => self.exchanged(*exchange, answer, session.service),
-            InternalRequest::Exec if self.run_again(&answer, session.service) => None,
-            InternalRequest::Exec => Some(self.executed(answer, session.service)),
+            InternalRequest::Exec => Some(self.executed(answer)),
             InternalRequest::Discard(error) => {
                 self.mode.discarded();
                 self.client_state.unwatched();
-                if self.end_transaction() {
-                    return Some(RelayEvent::Reply(Reply::NullArray));
-                }
+                self.sequence = None;
                 Some(RelayEvent::Reply(Reply::Error(error.into())))
             }
             // The database is selected again on the connection that the client's next `AUTH` opens.
@@ -697,7 +685,7 @@ impl UpstreamRelay {
             Topic::Client | Topic::ClientId | Topic::ClientName => {
                 matches!(head.word(1), b"setname" | b"setinfo" | b"id" | b"getname" | b"") && head.words > 1
             }
-            // Adopted locks are the same in every database. If the upstream lacks this one, it refuses the replay.
+            // Adopted locks must work in any database. If the upstream lacks this one, it refuses the replay.
             Topic::Select if self.upstreams.has_adopted_keys() => {
                 head.words == 2 && database_in(head.word(1)).is_some()
             }
@@ -717,8 +705,7 @@ pub(super) enum BackgroundRequest {
     Barrier([u8; NONCE_BYTES]),
     /// An `ECHO` that keeps the upstream from closing the connection as idle. Its reply is ignored.
     KeepAlive,
-    /// A `PUBLISH` or a write to another key, which an application's lock script or transaction issued and the proxy
-    /// postponed until the lock had changed.
+    /// A request of a lock command, such as a guard or a deferred `PUBLISH`.
     Write(PendingWrite),
     /// A `HELLO` that the proxy sent because its reply shows whether the upstream is in cluster mode.
     Mode,

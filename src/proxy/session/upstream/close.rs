@@ -59,7 +59,6 @@ impl UpstreamRelay {
                 self.down = (!self.upstream_auth.has_answered).then(|| self.upstreams.closed_error());
                 RequestGate::Holding(pending)
             }
-            RequestGate::AwaitingReply(InternalRequest::SwitchWatch(_)) => RequestGate::Open,
             gate => gate,
         };
         self.mode = Mode::new(self.mode.version());
@@ -90,22 +89,22 @@ impl UpstreamRelay {
     /// if a release passed it, it could overwrite the next holder's data.
     pub(super) fn awaits_work(&self) -> bool {
         (self.has_sent_work && self.mode.stateless_replies() != Some(0))
-            || matches!(self.gate, RequestGate::AwaitingReply(InternalRequest::Exec | InternalRequest::SwitchWatch(_)))
+            || matches!(self.gate, RequestGate::AwaitingReply(InternalRequest::Exec))
     }
 
     pub(super) fn must_abandon(&self) -> bool {
         self.minds_hang() && self.upstreams.is_hung()
     }
 
+    /// Whether a client of adopted locks can follow a failover without noticing. Its connection may serve only their guards.
+    pub(super) fn can_follow_failover(&self) -> bool {
+        self.uses_adopted && self.is_settled() && !self.is_gate_closed() && !self.client_state.ends_with_connection()
+    }
+
     /// Returns a reply for each command that a hung upstream has left unanswered, if the client can stay connected. After a
     /// disconnect, Lettuce would send those commands again.
     fn abandoned_replies(&self, client: &ClientStream) -> Option<BytesMut> {
-        let is_wrapped_sent = self.is_wrapped_sent();
-        let can_move = match is_wrapped_sent {
-            // The transaction is the proxy's own.
-            Some(_) => self.client_state.can_move(&Mode::default()) && !self.mode.is_subscribed(),
-            None => matches!(self.gate, RequestGate::Open) && self.client_state.can_move(&self.mode),
-        };
+        let can_move = matches!(self.gate, RequestGate::Open) && self.client_state.can_move(&self.mode);
         let can_stay = self.must_abandon()
             && client.runs_requests()
             && self.close_deadline.is_none()
@@ -114,7 +113,6 @@ impl UpstreamRelay {
             && self.delimiter.is_between_requests()
             && !self.replies.is_streaming();
         let count = self.mode.stateless_replies().filter(|count| can_stay && *count <= ABANDONED_COMMANDS)?;
-        let count = count + u64::from(is_wrapped_sent == Some(true));
         let reply = if self.awaits_work() {
             Reply::Error(format!("{}; the command may still run", self.upstreams.hang_error()).into())
         } else {
@@ -126,7 +124,7 @@ impl UpstreamRelay {
     }
 
     /// Returns whether the client can stay connected after its upstream connection has closed. No reply may be lost,
-    /// nor any connection state that the proxy cannot restore. In addition, either the client holds or waits for locks,
+    /// nor any connection state that the proxy cannot restore. In addition, either the client holds, awaits or adopts locks,
     /// or it had no dedicated connection and the same server is still the upstream.
     fn can_outlive_upstream(&self, client: &ClientStream, session: &SessionView<'_>) -> bool {
         let own_queries = match &self.gate {
@@ -149,6 +147,7 @@ impl UpstreamRelay {
             && self.delimiter.is_between_requests()
             && !self.replies.is_streaming()
             && (is_nothing_lost
+                || self.uses_adopted
                 || own_queries > 0
                 || session.in_flight > 0
                 || session.locks.has_locks()
@@ -224,7 +223,7 @@ impl UpstreamRelay {
     pub(super) fn retire(&mut self) {
         if !self.has_dedicated_line() && self.is_quiet() {
             self.close_line();
-        } else {
+        } else if !self.can_follow_failover() {
             self.lines.detach();
             self.half_close();
         }

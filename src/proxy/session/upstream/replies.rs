@@ -5,7 +5,6 @@ use std::io;
 
 use bytes::{Buf, BytesMut};
 
-use super::adopting::unqueued_reply;
 use super::barrier::BackgroundRequest;
 use super::{InternalRequest, RelayEvent, RequestGate, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::limits::{MERGED_REPLY_BYTES, OUTPUT_CHUNK_BYTES};
@@ -82,8 +81,10 @@ impl UpstreamRelay {
             return Received::End;
         }
         let limit = service.limits.buffer_bytes;
+        let follows_failover = self.can_follow_failover() && self.lines.is_retired();
         match &mut self.connection {
             UpstreamConnection::Open(line) if line.has_overflowed() => Received::End,
+            UpstreamConnection::Open(_) if follows_failover => Received::End,
             UpstreamConnection::Closed if self.lines.is_retired() => Received::End,
             UpstreamConnection::Open(_) if self.replies.len() >= limit => Received::Full,
             UpstreamConnection::Open(line) if !line.is_readable() => Received::Nothing,
@@ -174,18 +175,16 @@ impl UpstreamRelay {
             self.upstream_auth.answered(kind);
             self.selected = self.selected_before.take().filter(|_| kind == b'-').or(self.selected);
         }
-        let is_for_client = kind != b'>' && !self.is_exchanging();
-        if is_for_client && let Some(pending) = &mut self.pending {
-            pending.note_reply(kind, self.mode.state());
+        let is_for_client = kind != b'>' && self.background_requests.is_empty();
+        if let Some(transaction) = self.transaction.as_mut().filter(|_| is_for_client) {
+            transaction.note_reply(self.replies.last_reply());
         }
-        let transaction = self.transaction.as_mut().filter(|_| is_for_client);
-        let unqueued = transaction.and_then(|transaction| transaction.note_reply(self.replies.last_reply()));
         if kind == b'-'
             && is_readonly(self.replies.last_reply())
             && let UpstreamConnection::Open(line) = &self.connection
         {
             self.lines.on_readonly(line);
-            if self.upstreams.follows_primary() {
+            if self.upstreams.follows_primary() && is_for_client {
                 // The write was not executed. A client gives up on this error, but after a disconnect it retries and
                 // reaches the new primary.
                 self.replies.take_last();
@@ -201,9 +200,6 @@ impl UpstreamRelay {
             || !self.background_requests.is_empty();
         if kind != b'>' && !has_barrier && self.mode.expects_plain_reply() {
             self.mode.answered_unparsed();
-            if let Some(code) = unqueued.filter(|_| !self.replies.is_streaming()) {
-                return Some(unqueued_reply(&code, self.replies.take_last().freeze(), session.service));
-            }
             self.replies.deliver_last();
             return None;
         }

@@ -37,9 +37,7 @@ impl UpstreamRelay {
     /// example to run a lock command. Never returns [`RelayStep::Continue`].
     pub(in crate::session) fn forward(&mut self, client: &mut ClientStream, session: &SessionView<'_>) -> RelayStep {
         self.recheck_gate = false;
-        if !self.deferred.is_empty() {
-            self.connect_and_send_deferred(session.connection);
-        }
+        self.send_linked(session.connection);
         if std::mem::take(&mut self.is_overdue)
             && let Some(event) = self.on_reply_timeout(session)
         {
@@ -258,22 +256,13 @@ impl UpstreamRelay {
         if session.in_flight > 0 || self.mode.is_full() {
             return RelayStep::Wait;
         }
-        if let Some(patterns) = self.patterns_to_wrap() {
-            return self.pass_wrapped(client, session, head, patterns);
-        }
         let command = self.lines.command(&self.upstreams, head);
-        if let Some(step) = self.prepare(client, session, head, command) {
+        if let Some(step) = self.prepare_line(client, session, head, command) {
             return step;
         }
         self.track_sent(head, command);
         let begin = self.send_len;
-        let enclosed = self.take_enclosed();
         self.inspect_relayed(client, session, head, begin);
-        if let Some(enclosed) = enclosed {
-            self.internal_requests.extend_from_slice(&enclosed);
-            self.gate = RequestGate::Skipping;
-            return RelayStep::Continue;
-        }
 
         let step = self.pass_on(client, session);
         if command.left == LeftState::Nothing {
@@ -298,21 +287,6 @@ impl UpstreamRelay {
             self.client_state.missed_handshake();
         }
         step
-    }
-
-    /// Like [`Self::prepare_line`], but also forgets a request on pending keys that is answered without the upstream.
-    pub(super) fn prepare(
-        &mut self,
-        client: &ClientStream,
-        session: &SessionView<'_>,
-        head: &Head,
-        command: Relayed,
-    ) -> Option<RelayStep> {
-        let step = self.prepare_line(client, session, head, command)?;
-        if !matches!(step, RelayStep::Wait | RelayStep::ReadMore) {
-            self.forget_cleared();
-        }
-        Some(step)
     }
 
     /// Opens or selects the upstream connection that a request needs, and sends any of the proxy's queries that must
@@ -367,6 +341,7 @@ impl UpstreamRelay {
                 self.upstream_auth.state = if decides { AuthState::NextReply } else { AuthState::Unknown };
                 self.upstream_auth.may_have_left_database |= has_password;
                 self.allow_client_id_retry();
+                self.link.iter().for_each(|link| link.note_login());
                 self.upstream_auth.authenticated |= effect == Effect::Authenticate || head.words > 2;
             }
             Effect::Reset => {
@@ -406,14 +381,11 @@ impl UpstreamRelay {
         let unseen = client.input.get(self.send_len..).unwrap_or_default();
         match self.delimiter.advance(unseen) {
             Advance::Incomplete => {
-                self.record(unseen);
                 self.send_len = client.input.len();
                 RelayStep::ReadMore
             }
             Advance::Ended(length) => {
-                self.record(unseen.get(..length).unwrap_or_default());
                 self.send_len += length;
-                self.end_wrapped();
                 let is_resetting = std::mem::take(&mut self.upstream_auth.is_resetting);
                 // Wait for the reply to RESET only if the proxy must then require its password or repeat its setup
                 // commands.

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use support::{Driver, Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, eventually};
 use tempfile::NamedTempFile;
-use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::{Servers, failure, start};
@@ -73,13 +72,8 @@ async fn move_to_a_quorum(
         instances.settle(instances.patience).await?;
     }
 
-    let switch = async || {
-        let arguments = ["adopt", "switch", "lock:*", "--yes", "--via", &pending[0].address()];
-        Command::new(stage::binary()).args(arguments).output().await.expect("the proxy's binary runs")
-    };
     instances.add(&[0, 1, 0, 1, 0, 1]).await?;
-    let output = switch().await;
-    String::from_utf8_lossy(&output.stdout).contains("lock:leader").then_some(()).ok_or(format!("{output:?}"))?;
+    stage::adopt(&pending[0].address(), &["switch", "lock:*", "--yes"]).await?;
     // The leader's watchdog goes on renewing its lock on the upstream.
     let expiry = async || upstream.command(&["PEXPIRETIME", "lock:leader"]).await.integer();
     let before = expiry().await;
@@ -87,8 +81,6 @@ async fn move_to_a_quorum(
     instances.expect(1, "lead", "false").await?;
     instances.drivers[0].order("resign").await?;
     instances.expect(1, "lead", "true").await?;
-    let output = switch().await;
-    output.status.success().then_some(()).ok_or(format!("{output:?}"))?;
 
     let proxies = [start("adopt").await, start("adopt").await];
     instances.reconnect(addresses, &proxies, 0).await?;

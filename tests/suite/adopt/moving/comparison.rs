@@ -29,7 +29,7 @@ const SCRIPTS: [&str; 9] = [
 ];
 
 /// Returns a few commands, which may be a transaction.
-fn draw(random: &mut Random, digests: &[String], is_watching: &mut bool) -> Vec<Vec<String>> {
+fn draw(random: &mut Random, digests: &[String]) -> Vec<Vec<String>> {
     let forms: Vec<&str> = COMMANDS.split(';').collect();
     let mut lines: Vec<&str> = (0..random.between(1, 4)).map(|_| random.pick(&forms)).collect();
     if random.percent(40) {
@@ -49,39 +49,7 @@ fn draw(random: &mut Random, digests: &[String], is_watching: &mut bool) -> Vec<
         "H" => digests[random.below(digests.len())].clone(),
         word => word.to_owned(),
     };
-    let mut commands: Vec<Vec<String>> =
-        lines.iter().map(|line| line.split_whitespace().map(&mut expand).collect()).collect();
-    avoid_limits(&mut commands, digests, is_watching);
-    commands
-}
-
-/// Avoids the manual's exceptions: more than `limits.request_bytes` of a transaction's other keys, and such a request or an
-/// unseen script between `WATCH` and `MULTI`.
-fn avoid_limits(commands: &mut [Vec<String>], digests: &[String], is_watching: &mut bool) {
-    let mut is_queued = false;
-    for words in commands {
-        let is_enclosed = *is_watching && !is_queued;
-        let has_pending_key = words.iter().any(|word| KEYS[..3].contains(&word.as_str()));
-        for word in words.iter_mut() {
-            if is_enclosed || (is_queued && !has_pending_key) {
-                word.truncate(if is_enclosed { 5_000 } else { 1_000 });
-            }
-            if let Some(index) = digests.iter().position(|digest| digest == word).filter(|_| is_enclosed) {
-                word.clone_from(&digests[index - index % 2]);
-            }
-        }
-
-        let name = words[0].as_str();
-        is_queued |= name == "MULTI";
-        *is_watching = name == "WATCH" || (*is_watching && !matches!(name, "EXEC" | "DISCARD" | "UNWATCH"));
-    }
-}
-
-/// Removes the digest and the line numbers from a script's error.
-fn without_position(reply: Value) -> Value {
-    let Value::Error(text) = reply else { return reply };
-    let is_position = |word: &str| word.contains("user_script:") || word.len() >= 40;
-    Value::Error(text.split(' ').filter(|word| !is_position(word)).collect::<Vec<_>>().join(" "))
+    lines.iter().map(|line| line.split_whitespace().map(&mut expand).collect()).collect()
 }
 
 /// Returns each key's type, its value if it is a string, and whether it expires.
@@ -118,16 +86,9 @@ async fn compare(kind: Kind, sharing: bool, version: &str) {
     for client in pairs.iter_mut().flatten() {
         client.call(&["HELLO", version]).await;
     }
-    let mut is_watching = [false; 2];
     for round in 1..=300 {
         let pair = random.below(2);
-        let was_watching = is_watching[pair];
-        let mut commands = draw(random, &digests, &mut is_watching[pair]);
-
-        // After an error in a transaction, Dragonfly runs the rest immediately. The proxy relays nothing there that could lock.
-        if kind == Kind::Dragonfly {
-            commands.iter_mut().filter(|words| words[0] == "GET").for_each(|words| words.truncate(2));
-        }
+        let commands = draw(random, &digests);
         let depth = random.pick(&[1, commands.len()]);
         let mut replies = [Vec::new(), Vec::new()];
         for (client, replies) in pairs[pair].iter_mut().zip(&mut replies) {
@@ -137,11 +98,6 @@ async fn compare(kind: Kind, sharing: bool, version: &str) {
                 }
                 replies.extend(client.read_replies(pipeline.len()).await);
             }
-        }
-
-        // Between WATCH and MULTI, a script may run inside another.
-        if was_watching || commands.iter().any(|words| words[0] == "WATCH") {
-            replies = replies.map(|replies| replies.into_iter().map(without_position).collect());
         }
 
         let context = format!("REDLOCK_SEED={seed}, {kind}, RESP{version}, round {round}");

@@ -1,6 +1,6 @@
-//! Lock code that works on an upstream works there while it is pending.
+//! Lock code that works on an upstream works there while it is pending, and on a lock that still lives there.
 
-use support::{Cluster, Feature, Fleet, Kind, ServerOptions, Value};
+use support::{Cluster, Feature, Fleet, Kind, Value};
 
 use super::{RELEASE, adopt, pending, relaying, release, run, take};
 use crate::common::{ended, patient, start};
@@ -11,7 +11,8 @@ async fn errors_and_script_flags_are_those_of_the_upstream() {
     const READ_ONLY: &str = "#!lua flags=no-writes\nreturn type(redis.pcall('del', KEYS[1]))";
     for &kind in Kind::all() {
         let fleet = Fleet::start(kind, 4).await;
-        let proxy = start(pending(&fleet)).await;
+        let proxy = start(relaying(&fleet).set("adopt", "lock:*")).await;
+        fleet[3].command(&["SET", "lock:a", "other", "EX", "600"]).await;
         let script = if kind == Kind::Dragonfly { UNDECLARED } else { READ_ONLY };
         for command in
             [&["DELEX", "lock:a", "IFEQ", "me"][..], &["DELIFEQ", "lock:a", "me"], &["EVAL", script, "1", "lock:a"]]
@@ -44,39 +45,12 @@ async fn locks_move_from_an_upstream_with_hash_slots() {
         assert!(proxy.command(&["EVAL", RELEASE, "2", "lock:a", "other", "me"]).await.is_error_with("CROSSSLOT"));
         assert!(adopt(&proxy, "list", 0).await.contains("adopt_pending"));
 
-        // The script must find a switch of which the proxy knows nothing.
         assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-        run(&proxy, "SET redlock-proxy:switch:lock:* 1; SET lock:b me NX EX 50").await;
+        adopt(&proxy, "switch lock:* --yes", 0).await;
+        run(&proxy, "SET lock:b me NX EX 50").await;
         assert!(primaries.holding("lock:b").await >= 2, "{kind}");
-        assert!(adopt(&proxy, "switch lock:* --yes", 1).await.contains("lock:a"));
+        assert!(upstream.command(&["SET", "lock:b", "you", "NX"]).await.is_null(), "{kind}");
         assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
-        adopt(&proxy, "switch lock:*", 0).await;
-    }
-}
-
-#[tokio::test]
-async fn pending_locks_are_neither_suggested_nor_served_for_an_upstream_with_several_shards() {
-    let kind = Kind::any_with(Feature::ClusterBus);
-    let (primaries, upstream) = tokio::join!(Fleet::start(kind, 1), Cluster::start(kind, 2, 0));
-    let proxy = start(patient(primaries.addresses()).set("upstream", upstream.address(0))).await;
-    take(&proxy, "lock:a", "me").await;
-    let listed = adopt(&proxy, "list", 0).await;
-    assert!(listed.contains("several shards") && !listed.contains("adopt_pending"), "{listed}");
-
-    for shard in 0..2 {
-        let arguments = [
-            "--listen",
-            "127.0.0.1:0",
-            "--primary",
-            &primaries.addresses()[0],
-            "--upstream",
-            &upstream.address(shard),
-            "--set",
-            "adopt_pending=lock:*",
-        ];
-        let refused = support::run_program(crate::common::PROXY, &arguments, &[]).await;
-        let error = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && error.contains("adopt_pending cannot be used"), "{error}");
     }
 }
 
@@ -114,32 +88,11 @@ async fn cluster_clients_prevent_the_switch() {
 async fn a_script_that_selects_its_own_database_moves() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(pending(&fleet)).await;
-    run(&proxy, "EVAL OWN 1 lock:a 0; DEL lock:a; SELECT 2; EVAL OWN 1 lock:b 2").await;
-    assert!(adopt(&proxy, "switch *lock:* --yes", 1).await.contains("The switch is set."));
+    run(&proxy, "SELECT 2; EVAL OWN 1 lock:b 2").await;
+    adopt(&proxy, "switch *lock:* --yes", 0).await;
 
-    run(&proxy, "EVAL OWN 1 lock:a 0").await;
-    assert!(take(&proxy, "lock:a", "you").await.is_null() && !fleet[3].exists("lock:a").await);
+    run(&proxy, "SELECT 2; EVAL OWN 1 lock:a 2; EVAL OWN 1 lock:b 2").await;
+    assert_eq!([proxy.counter("adopted_commands").await, proxy.counter("adopted_upstream_commands").await], [1, 1]);
     let elsewhere = "redis.pcall('select', 2) return redis.call('setnx', KEYS[1], 'you')";
     assert!(proxy.command(&["EVAL", elsewhere, "1", "lock:b"]).await.is_error());
-}
-
-#[tokio::test]
-async fn a_script_that_ran_on_a_pending_lock_is_known_by_its_digest() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(pending(&fleet)).await;
-    let digest = super::digest(&fleet[0], RELEASE).await;
-    run(&proxy, &format!("EVAL RELEASE 1 lock:a me; EVALSHA {digest} 1 data me")).await;
-}
-
-#[tokio::test]
-async fn a_script_reaches_undeclared_keys_if_the_upstream_allows_that() {
-    let flags = (Kind::any() == Kind::Dragonfly).then(|| "--default_lua_flags=allow-undeclared-keys".to_owned());
-    let options = ServerOptions { arguments: Vec::from_iter(flags), ..ServerOptions::default() };
-    let fleet = Fleet::start_with(Kind::any(), 4, options).await;
-    let proxy = start(pending(&fleet)).await;
-    run(&proxy, "RPUSH names other").await;
-    for names in ["ARGV", "redis.call('lrange', KEYS[2], 0, -1)"] {
-        let script = format!("for _, key in ipairs({names}) do return redis.call('exists', key) end");
-        assert_eq!(proxy.command(&["EVAL", &script, "2", "lock:a", "names", "other"]).await, Value::Integer(0));
-    }
 }

@@ -79,7 +79,7 @@ async fn a_refused_script_changes_neither_key() {
         assert!(client.call(&["EVAL", script, "2", &key, other, "me"]).await.is_error_with("ERR script"));
     }
     assert_eq!(client.call(&["GET", &key]).await, Value::bulk("me"));
-    assert_eq!(upstream.command(&["DBSIZE"]).await, Value::Integer(0));
+    assert_eq!(upstream.command(&["KEYS", "*"]).await.items(), [Value::bulk(key)]);
 }
 
 #[tokio::test]
@@ -123,6 +123,6 @@ async fn a_script_that_saves_data_is_refused_before_anything_changes() {
     }
     assert_eq!(proxy.command(&["EXISTS", &free]).await, Value::Integer(0));
     assert_eq!(proxy.command(&["GET", &held]).await, Value::bulk("me"));
-    assert_eq!(upstream.command(&["DBSIZE"]).await, Value::Integer(0));
+    assert!(!upstream.exists("state").await);
     proxy.wait_for_log("lock code is refused: save data").await;
 }

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::balancer::Balancer;
+use super::bypass::BYPASSED;
 use super::journal::Journal;
 use super::plan::{LONG_TTL, Round};
 use super::tap::{Tap, Target};
@@ -190,9 +191,9 @@ impl<'a> Deployment<'a> {
             .set("max_ttl_ms", self.max_ttl.as_millis());
         let options = if self.round.has_many_proxies() { options.set("worker_threads", 1) } else { options };
         let options = if self.has_moved {
-            options.set("adopt", format!("['adopted:*', '{MOVING}']"))
+            options.set("adopt", format!("adopted:*,{BYPASSED},{MOVING}"))
         } else {
-            options.set("adopt", "adopted:*").set("adopt_pending", MOVING)
+            options.set("adopt", format!("adopted:*,{BYPASSED}")).set("adopt_pending", MOVING)
         };
         self.run.settings.iter().fold(options, |options, (key, value)| options.set(key, value))
     }

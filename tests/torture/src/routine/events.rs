@@ -237,7 +237,6 @@ impl Deployment<'_> {
                 self.roll_out().await
             }
             Operator::Adopts => {
-                // It fails for as long as a lock is left on the upstream.
                 self.poll(via, &["adopt", "switch", MOVING, "--yes"]).await?;
                 self.has_moved = true;
                 self.roll_out().await?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use super::bypass;
 use super::journal::{Call, Entries, Lock, Reply, Step};
 use super::periods::length;
 use super::plan::{Event, Round};
@@ -21,6 +22,8 @@ pub(super) struct Findings {
     by_event: BTreeMap<Option<Event>, EventRow>,
     by_kind: BTreeMap<String, KindRow>,
     rounds: usize,
+    /// How often the bypassed lock was held through the proxies, and past them.
+    bypassed: [usize; 2],
     longest_stall: Duration,
     suspicions: usize,
     /// The first violation or suspicion of each sort on each lock of each round.
@@ -72,12 +75,21 @@ impl Findings {
         for (name, lock) in &entries.locks {
             details += &self.add_lock(entries, name, lock);
         }
+        details += &self.add_bypassed(entries);
         if details.is_empty() {
             return;
         }
 
         println!("  the round has findings:\n{details}");
         let _ = writeln!(self.details, "\n## Findings in {round}\n\n```\n{}{details}```", timeline(entries));
+    }
+
+    fn add_bypassed(&mut self, entries: &Entries) -> String {
+        self.bypassed.iter_mut().zip(bypass::count(entries)).for_each(|(sum, count)| *sum += count);
+
+        let Some(Violation { harm, at, evidence }) = bypass::judge(entries) else { return String::new() };
+        *self.row_at(entries, at).harms.entry(harm).or_default() += 1;
+        format!("\n{harm:?} at {at:.3?}: {evidence}\n")
     }
 
     pub(super) fn report(&self) -> (String, Outcome) {
@@ -92,6 +104,8 @@ impl Findings {
         };
 
         let mut text = format!("- rounds: {}; the longest stall: {:.0?}\n", self.rounds, self.longest_stall);
+        let [through, past] = self.bypassed;
+        let _ = writeln!(text, "- one lock was held {through} times through the proxies, and {past} times past them");
         let _ = writeln!(text, "- not covered: {:.1} % of the replies", self.percentage(|row| row.uncovered));
         let _ = writeln!(text, "- not judged: {starved:.1} % of the replies; suspicions: {}\n", self.suspicions);
         (text + &self.tables() + &self.details + &omissions, outcome)

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use support::contention::Request;
 
+use super::bypass::Reliance;
 use super::periods::{Period, overlap};
 use super::plan::{Client, Event};
 use super::timing::Timing;
@@ -23,6 +24,8 @@ pub(super) struct Entries {
     /// From each cut of a link until the locks that it may have blocked have expired.
     pub(super) cuts: Vec<Period>,
     pub(super) locks: BTreeMap<String, Lock>,
+    /// Those on the lock that some clients take past the proxies.
+    pub(super) reliances: Vec<Reliance>,
     pub(super) timing: Timing,
     /// Operator's commands that failed, and proxies that panicked or exited.
     pub(super) refusals: Vec<(Period, String)>,

@@ -12,11 +12,11 @@ use super::claim::Kind;
 use super::commands::Commands;
 use super::crowds::Crowds;
 use super::deployment::Deployment;
-use super::pipelines;
 use super::plan::{BRIEF_TTL, Event, LONG_TTL, Operator, SHORT_TTL};
 use super::probes::Probes;
 use super::programs::{LIBRARIES, Language, Library, Package, Run};
 use super::worker::{Client, Role, Worker};
+use super::{bypass, pipelines};
 
 /// Fewer than there are proxies, so that some locks stay covered when a proxy fails.
 const RIVALS: usize = 3;
@@ -43,6 +43,7 @@ impl Load {
 
         let probes = Probes::start(deployment);
         let mut workers = if is_full { pipelines::start(deployment).await } else { JoinSet::new() };
+        bypass::start(deployment, &mut workers).await;
         for worker in crew.workers {
             workers.spawn(worker.work());
         }

@@ -1,0 +1,102 @@
+//! Shadows: a lock on the primaries also occupies its key on the upstream, which then excludes whoever still locks there.
+//!
+//! A shadow has the lock's type, and a value that no client presents. That value lists *entries*, each with an expiry: one for
+//! each command in flight that may take or prolong the lock, and one for each grant. The key lasts as long as its last entry.
+//! One script, the *guard*, looks for a lock that lives on the upstream and updates the entries.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use redlock_resp::Reply;
+
+use crate::limits::WAITER_RETRY_MS;
+use crate::one_key::{deletes_only, is_hash_command, writes};
+use crate::{HeldKey, Instruction, KeyChange, LockCode, ScriptDigest, hash_value};
+
+const GUARD: &str = include_str!("guard.lua");
+
+/// A call of the guard. Entries are named by letters and digits.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Guard<'a> {
+    /// The entry to add or prolong, and its ttl.
+    pub added: Option<(&'a [u8], Duration)>,
+    pub dropped: [&'a [u8]; 2],
+    /// The code whose commands the upstream's user must be allowed to run.
+    pub checked: Option<&'a LockCode>,
+    /// Whether a new shadow is a hash.
+    pub is_hash: bool,
+}
+
+impl Guard<'_> {
+    /// Returns the request that calls the guard on `key` by its digest.
+    pub fn by_digest(self, key: &[u8]) -> Vec<Bytes> {
+        static DIGEST: LazyLock<Bytes> = LazyLock::new(|| ScriptDigest::of(GUARD.as_bytes()).to_string().into());
+        self.request("EVALSHA", DIGEST.clone(), key)
+    }
+
+    /// Returns the same request with the guard's text.
+    pub fn with_text(self, key: &[u8]) -> Vec<Bytes> {
+        self.request("EVAL", GUARD.into(), key)
+    }
+
+    fn request(self, command: &'static str, script: Bytes, key: &[u8]) -> Vec<Bytes> {
+        let (added, ttl) = self.added.unwrap_or_default();
+        let kind = if self.is_hash { "hash" } else { "string" };
+
+        let mut words = vec![command.into(), script, "1".into(), Bytes::copy_from_slice(key), kind.into()];
+        words.extend([Bytes::copy_from_slice(added), ttl.as_millis().to_string().into()]);
+        words.extend(self.dropped.map(Bytes::copy_from_slice));
+
+        for instruction in self.checked.iter().flat_map(|code| &code.instructions) {
+            if let Instruction::Command(command) = instruction {
+                words.push(command.len().to_string().into());
+                words.extend_from_slice(command);
+            }
+        }
+        words
+    }
+}
+
+impl LockCode {
+    /// Whether the code names a command that can take or prolong a lock.
+    pub fn may_lock(&self) -> bool {
+        self.command_names().any(|name| writes(name) && !deletes_only(name))
+    }
+
+    /// Whether the code names a command on a hash.
+    pub fn uses_hash(&self) -> bool {
+        self.command_names().any(|name| str::from_utf8(&name.to_ascii_lowercase()).is_ok_and(is_hash_command))
+    }
+
+    /// Whether the code takes a free lock without giving it an expiry, as `SETNX` does.
+    pub fn takes_without_expiry(&self, now_ms: Option<u64>) -> bool {
+        self.evaluate(None, now_ms).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(_, None)))
+    }
+
+    /// Returns the longest ttl that the code sets in its [trial states](Self::trial_states).
+    pub fn longest_ttl(&self, now_ms: Option<u64>) -> Duration {
+        let ttls = self.trial_states().filter_map(|held| self.evaluate(held.as_ref(), now_ms).ok()?.change.ttl_ms());
+        Duration::from_millis(ttls.max().unwrap_or(0))
+    }
+
+    /// Returns the replies for a client that does not hold the lock and cannot take it, unless the code would change another
+    /// holder's value or release its lock.
+    pub fn replies_when_excluded(&self, now_ms: Option<u64>) -> Option<Vec<Reply>> {
+        let on_free = self.evaluate(None, now_ms).ok()?;
+        let KeyChange::Take(value, _) = &on_free.change else { return Some(on_free.replies) };
+
+        let held = HeldKey::by_value(hash_value::of_other_holder(value), WAITER_RETRY_MS.start().unsigned_abs());
+        let refusal = self.evaluate(Some(&held), now_ms).ok()?;
+        matches!(refusal.change, KeyChange::Nothing | KeyChange::Renew(_)).then_some(refusal.replies)
+    }
+
+    /// Returns the names of the commands, and the scripts' strings.
+    fn command_names(&self) -> impl Iterator<Item = &Bytes> {
+        let commands = self.instructions.iter().filter_map(|instruction| match instruction {
+            Instruction::Command(words) => words.first(),
+            Instruction::Script(..) | Instruction::UnknownScript => None,
+        });
+        commands.chain(self.literals())
+    }
+}

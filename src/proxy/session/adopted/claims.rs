@@ -1,0 +1,75 @@
+//! Keeps a pattern in one database, since a name is the same record on the primaries in all of them.
+//!
+//! The first database that locks *claims* the pattern with a flag, for as long as its locks may last. Commands from others are
+//! refused meanwhile.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use crate::coordinator::{Coordinator, FLAG_LABELS, Flag};
+use crate::primary::MaxTtl;
+
+pub(super) struct Claim {
+    coordinator: Arc<Coordinator>,
+    flag: Vec<u8>,
+    max_ttl: MaxTtl,
+    /// The database that has the claim, and its end.
+    known: Mutex<Option<(u32, Instant)>>,
+}
+
+impl Claim {
+    pub(super) fn new(coordinator: &Arc<Coordinator>, pattern: &[u8], max_ttl: MaxTtl) -> Arc<Self> {
+        let flag = [b"database:", pattern].concat();
+        Arc::new(Self { coordinator: Arc::clone(coordinator), flag, max_ttl, known: Mutex::default() })
+    }
+
+    /// Fails with the database that has the claim, if that is another. A command that `may_lock` makes or extends the claim.
+    pub(super) async fn check(self: &Arc<Self>, database: u32, may_lock: bool) -> Result<(), u32> {
+        // Without a quorum, the command has its own way to wait.
+        let is_known = self.known().is_some();
+        if !is_known && let Ok(Ok(Some(flag))) = timeout(self.coordinator.answer_time(), self.read()).await {
+            self.note(flag);
+        }
+
+        let database = database % FLAG_LABELS;
+        let max_ttl = Duration::from_millis(self.max_ttl.ttl().as_millis());
+        let mut known = self.known();
+        if let Some((other, _)) = known.filter(|(claimant, _)| *claimant != database) {
+            return Err(other);
+        }
+
+        let is_ending = known.is_none_or(|(_, end)| end < Instant::now() + max_ttl * 3 / 2);
+        if may_lock && is_ending {
+            *known = Some((database, Instant::now() + 2 * max_ttl));
+            tokio::spawn(Arc::clone(self).extend(database, 2 * max_ttl));
+        }
+        Ok(())
+    }
+
+    async fn extend(self: Arc<Self>, database: u32, duration: Duration) {
+        let extended = match self.read().await {
+            Ok(Some(flag)) if flag.label != database => return self.note(flag),
+            Ok(_) => self.coordinator.extend_flag(&self.flag, duration, database).await,
+            Err(reason) => Err(reason),
+        };
+        if extended.is_err() {
+            *self.known() = None;
+        }
+    }
+
+    async fn read(&self) -> Result<Option<Flag>, String> {
+        self.coordinator.read_flag(&self.flag).await
+    }
+
+    fn note(&self, flag: Flag) {
+        *self.known() = Some((flag.label, Instant::now() + flag.left));
+    }
+
+    fn known(&self) -> MutexGuard<'_, Option<(u32, Instant)>> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.take_if(|(_, end)| *end <= Instant::now());
+        known
+    }
+}

@@ -1,0 +1,106 @@
+//! Lets a lock command send requests over its client's connection to the upstream, where they have that client's user and
+//! database.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::deferred::PendingWrite;
+use crate::limits::GUARD_SILENCE;
+
+/// Silence is measured in this many steps, so that a stall of the proxy itself counts as only one.
+const SILENCE_STEPS: u32 = 10;
+
+/// The lock command's end. Requests are sent in order.
+#[derive(Clone)]
+pub(in crate::session) struct UpstreamLink {
+    requests: mpsc::UnboundedSender<PendingWrite>,
+    state: Arc<LinkState>,
+    pub(in crate::session) database: u32,
+    /// Whether the client has logged in to the upstream as a user whose rights the proxy does not know.
+    has_named_user: bool,
+}
+
+/// The relay's end.
+pub(super) struct LinkEnd {
+    pub(super) requests: mpsc::UnboundedReceiver<PendingWrite>,
+    link: UpstreamLink,
+}
+
+#[derive(Default)]
+struct LinkState {
+    replies: AtomicU64,
+    /// Whether the upstream has let the client's user run the guard.
+    is_permitted: AtomicBool,
+}
+
+impl UpstreamLink {
+    /// Sends a request whose reply is ignored.
+    pub(in crate::session) fn send(&self, words: Vec<Bytes>) {
+        let _ = self.requests.send(PendingWrite::new(words));
+    }
+
+    /// Sends a request now. The future returns its encoded reply, or `None` if none will come.
+    pub(in crate::session) fn ask(&self, words: Vec<Bytes>) -> impl Future<Output = Option<Bytes>> + use<> {
+        let reply = self.submit(PendingWrite::new(words));
+        async { reply.await.ok() }
+    }
+
+    /// Like [`Self::ask`], but gives up once the upstream has been silent for [`GUARD_SILENCE`].
+    pub(in crate::session) async fn ask_promptly(&self, words: Vec<Bytes>) -> Option<Bytes> {
+        let mut reply = self.submit(PendingWrite::prompt(words));
+        let mut silent_steps = 0;
+        while silent_steps < SILENCE_STEPS {
+            let replies = self.state.replies.load(Ordering::Relaxed);
+            if let Ok(reply) = timeout(GUARD_SILENCE / SILENCE_STEPS, &mut reply).await {
+                return reply.ok();
+            }
+
+            let is_silent = self.state.replies.load(Ordering::Relaxed) == replies;
+            silent_steps = if is_silent { silent_steps + 1 } else { 0 };
+        }
+        None
+    }
+
+    fn submit(&self, mut write: PendingWrite) -> oneshot::Receiver<Bytes> {
+        let reply = write.expect_reply();
+        let _ = self.requests.send(write);
+        reply
+    }
+
+    pub(in crate::session) fn note_permitted(&self) {
+        self.state.is_permitted.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the client may use adopted locks while the upstream cannot check its rights.
+    pub(in crate::session) fn is_permitted(&self) -> bool {
+        !self.has_named_user || self.state.is_permitted.load(Ordering::Relaxed)
+    }
+}
+
+impl LinkEnd {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the commands in flight bound it, since each turn of the session empties it"
+    )]
+    pub(super) fn new() -> Self {
+        let (sender, requests) = mpsc::unbounded_channel();
+        let link = UpstreamLink { requests: sender, state: Arc::default(), database: 0, has_named_user: false };
+        Self { requests, link }
+    }
+
+    pub(super) fn link(&self, database: u32, has_named_user: bool) -> UpstreamLink {
+        UpstreamLink { database, has_named_user, ..self.link.clone() }
+    }
+
+    pub(super) fn note_reply(&self) {
+        self.link.state.replies.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn note_login(&self) {
+        self.link.state.is_permitted.store(false, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,264 @@
+//! An adopted lock occupies its key on the upstream, and a lock that lives there is served there.
+
+use futures_util::future::join_all;
+use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, Value, eventually};
+
+use super::hashes::{ENTER, LEAVE};
+use super::{RELEASE, release, take};
+use crate::common::{PROXY, ended, former, patient, start, voters};
+
+mod marks;
+mod rights;
+
+/// The fourth server is the upstream.
+fn lacking(fleet: &Fleet) -> ProxyOptions {
+    patient(&fleet.addresses()[..3]).set("upstream", fleet[3].address())
+}
+
+fn adopting(fleet: &Fleet) -> ProxyOptions {
+    lacking(fleet).set("adopt", "lock:*")
+}
+
+async fn takes(client: &mut ByteClient, key: &str, value: &str) -> bool {
+    let reply = client.call(&["SET", key, value, "NX", "PX", "50000"]).await;
+    assert!(!reply.is_error(), "{reply:?}");
+    reply == Value::ok()
+}
+
+async fn takes_directly(upstream: &Server, key: &str) -> bool {
+    takes(&mut upstream.connect().await, key, "direct").await
+}
+
+async fn vanishes(upstream: &Server, key: &str) {
+    eventually(async || !upstream.exists(key).await, "the shadow to be deleted").await;
+}
+
+#[tokio::test]
+async fn a_shadow_excludes_direct_clients_for_as_long_as_its_lock() {
+    for &kind in Kind::all() {
+        let fleet = Fleet::start(kind, 4).await;
+        let (proxy, upstream) = (start(adopting(&fleet)).await, &fleet[3]);
+        let left_ms = async |key| upstream.command(&["PTTL", key]).await.integer();
+
+        assert_eq!(proxy.command(&["SET", "lock:a", "me", "NX", "PX", "20000"]).await, Value::ok());
+        assert!(!takes_directly(upstream, "lock:a").await, "{kind}");
+        assert_eq!(upstream.command(&["EVAL", RELEASE, "1", "lock:a", "me"]).await, Value::Integer(0));
+        eventually(async || (1..21_000).contains(&left_ms("lock:a").await), "the grant's expiry").await;
+
+        // A rival's entry ends with its command.
+        assert!(take(&proxy, "lock:a", "you").await.is_null());
+        assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "40000"]).await, Value::Integer(1));
+        eventually(async || (21_000..41_000).contains(&left_ms("lock:a").await), "the renewal's expiry").await;
+        assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
+        vanishes(upstream, "lock:a").await;
+
+        // A direct client's script finds the type that it expects.
+        let entered = proxy.command(&["EVAL", ENTER, "1", "lock:h", "me", "50000"]).await;
+        let refusal = upstream.command(&["EVAL", ENTER, "1", "lock:h", "direct", "50000"]).await;
+        assert!(refusal != entered && !refusal.is_error(), "{kind}: {refusal:?}");
+        proxy.command(&["EVAL", LEAVE, "1", "lock:h", "me"]).await;
+        vanishes(upstream, "lock:h").await;
+        assert_eq!(proxy.counter("adopted_upstream_commands").await + proxy.counter("adopted_without_shadow").await, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_lock_on_the_upstream_ends_there() {
+    const UNDECLARED: &str =
+        "--!df flags=allow-undeclared-keys\nreturn redis.call('set', 'lock:' .. ARGV[1], 'direct', 'NX', 'PX', 50000)";
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    assert!(takes_directly(&fleet[3], "lock:earlier").await);
+    let proxy = start(adopting(&fleet)).await;
+    assert!(takes_directly(&fleet[3], "lock:later").await);
+    assert_eq!(proxy.command(&["EVAL", UNDECLARED, "0", "built"]).await, Value::ok());
+
+    for key in ["lock:earlier", "lock:later", "lock:built"] {
+        assert!(take(&proxy, key, "me").await.is_null(), "{key}");
+        assert_eq!(proxy.command(&["GET", key]).await, Value::bulk("direct"));
+        assert_eq!(proxy.command(&["PEXPIRE", key, "600000"]).await, Value::Integer(1));
+        assert!(fleet[3].command(&["PTTL", key]).await.integer() > 60_000);
+        assert_eq!(release(&proxy, key, "direct").await, Value::Integer(1));
+
+        let granted = proxy.counter("rlock_granted").await;
+        assert_eq!(take(&proxy, key, "me").await, Value::ok());
+        assert_eq!(proxy.counter("rlock_granted").await, granted + 1);
+    }
+    assert!(proxy.command(&["EVAL", UNDECLARED, "0", "built"]).await.is_null());
+}
+
+#[tokio::test]
+async fn a_renewal_restores_a_lost_shadow_and_a_stale_one_refuses_no_proxy() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    fleet[3].flushall().await;
+    assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "50000"]).await, Value::Integer(1));
+    assert!(!takes_directly(&fleet[3], "lock:a").await);
+
+    fleet[3].command(&["SET", "lock:b", "redlock-proxy:shadow c1=99999999999999", "EX", "600"]).await;
+    assert_eq!(proxy.command(&["SETNX", "lock:b", "me"]).await, Value::Integer(0));
+    assert_eq!(take(&proxy, "lock:b", "me").await, Value::ok());
+}
+
+#[tokio::test]
+async fn a_crowd_of_direct_and_proxied_clients_loses_no_update() {
+    const ROUNDS: i64 = 40;
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxies = [start(adopting(&fleet)).await, start(adopting(&fleet).set("upstream_sharing", true)).await];
+
+    let addresses = [proxies[0].address(), proxies[1].address(), fleet[3].address()];
+    let work = async |(number, address): (usize, &String)| {
+        let (mut client, value) = (ByteClient::connect(address).await, number.to_string());
+        for _ in 0..ROUNDS {
+            while !takes(&mut client, "lock:total", &value).await {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+            let total = client.call(&["INCRBY", "total", "0"]).await.integer();
+            client.call(&["SET", "total", &(total + 1).to_string()]).await;
+            assert_eq!(client.call(&["EVAL", RELEASE, "1", "lock:total", &value]).await, Value::Integer(1));
+        }
+    };
+    join_all(addresses.iter().cycle().take(6).enumerate().map(work)).await;
+
+    assert_eq!(fleet[3].command(&["INCRBY", "total", "0"]).await.integer(), 6 * ROUNDS);
+    vanishes(&fleet[3], "lock:total").await;
+}
+
+#[tokio::test]
+async fn a_holder_may_use_any_proxy_while_the_pattern_is_added_and_removed() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let mut proxies = [start(lacking(&fleet)).await, start(lacking(&fleet)).await];
+    let pending = lacking(&fleet).set("adopt_pending", "lock:*");
+    let mut held: Vec<String> = Vec::new();
+
+    for (step, options) in [adopting(&fleet), adopting(&fleet), pending.clone(), pending].into_iter().enumerate() {
+        let restarted = &mut proxies[step % 2];
+        restarted.terminate();
+        ended(restarted).await;
+        *restarted = start(options).await;
+
+        for (number, proxy) in proxies.iter().enumerate() {
+            held.push(format!("lock:{step}:{number}"));
+            assert_eq!(take(proxy, &held[held.len() - 1], "me").await, Value::ok());
+        }
+        for (proxy, key) in proxies.iter().flat_map(|proxy| held.iter().map(move |key| (proxy, key))) {
+            assert!(take(proxy, key, "you").await.is_null(), "step {step}: {key}");
+            assert_eq!(proxy.command(&["GET", key]).await, Value::bulk("me"), "step {step}: {key}");
+        }
+    }
+
+    // The first were taken beside a proxy without the pattern, and the last on the way back.
+    for (key, is_on_upstream) in [("lock:0:0", true), ("lock:1:1", false), ("lock:3:0", true), ("lock:3:1", true)] {
+        assert_eq!(fleet[3].command(&["GET", key]).await == Value::bulk("me"), is_on_upstream, "{key}");
+    }
+    for key in &held {
+        assert_eq!(release(&proxies[0], key, "me").await, Value::Integer(1));
+        vanishes(&fleet[3], key).await;
+    }
+}
+
+#[tokio::test]
+async fn a_proxy_of_another_upstream_keeps_no_lock_from_the_primaries() {
+    let fleet = Fleet::start(Kind::any(), 5).await;
+    let _other = start(lacking(&fleet).set("upstream", fleet[4].address())).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert_eq!([proxy.counter("rlock_granted").await, proxy.counter("adopt_differing_proxies").await], [1, 0]);
+}
+
+#[tokio::test]
+async fn a_lock_without_an_expiry_stays_on_the_upstream() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    for key in ["lock:a", "lock:b"] {
+        assert_eq!(proxy.command(&["SETNX", key, "me"]).await, Value::Integer(1));
+        assert_eq!(proxy.command(&["TTL", key]).await, Value::Integer(-1));
+        assert!(take(&proxy, key, "you").await.is_null());
+        assert_eq!(proxy.command(&["DEL", key]).await, Value::Integer(1));
+    }
+    assert!(proxy.wait_for_log("a lock without an expiry stays on the upstream").await.contains("lock:a"));
+
+    // The primaries' holder excludes it, even without a shadow.
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    fleet[3].command(&["DEL", "lock:a"]).await;
+    assert_eq!(proxy.command(&["SETNX", "lock:a", "you"]).await, Value::Integer(0));
+}
+
+#[tokio::test]
+async fn a_second_database_is_refused_while_the_first_uses_the_pattern() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let options = adopting(&fleet).set("adopt", "lock:*,job:*").set("max_ttl_ms", 3_000);
+    let (first, second) = (start(options.clone()).await, start(options).await);
+    let (mut holder, mut other) = (first.connect().await, second.connect().await);
+    holder.call(&["SELECT", "3"]).await;
+
+    // A read in the wrong database claims nothing.
+    assert!(other.call(&["GET", "lock:a"]).await.is_null());
+    assert_eq!(holder.call(&["SET", "lock:a", "me", "NX", "PX", "2500"]).await, Value::ok());
+    eventually(async || other.call(&["GET", "lock:b"]).await.is_error(), "the claim to be stored").await;
+    for command in [&["GET", "lock:a"][..], &["DEL", "lock:a"], &["SET", "lock:b", "you", "NX", "PX", "2500"]] {
+        let refusal = other.call(command).await;
+        assert!(refusal.is_error() && refusal.text().contains("a lock of database 3"), "{refusal:?}");
+    }
+    assert_eq!(other.call(&["SET", "job:a", "you", "NX", "PX", "2500"]).await, Value::ok());
+
+    let is_granted = async || other.call(&["SET", "lock:a", "you", "NX", "PX", "2500"]).await == Value::ok();
+    eventually(is_granted, "the claim to end").await;
+}
+
+#[tokio::test]
+async fn without_shadows_the_upstream_gets_no_command() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet).set("adopt_shadows", false)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert_eq!(proxy.command(&["SETNX", "lock:a", "you"]).await, Value::Integer(0));
+    assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
+    assert!(proxy.command(&["SETNX", "lock:a", "you"]).await.is_error());
+    assert_eq!(fleet[3].calls_of(["eval", "evalsha", "scan"]).await, [0; 3]);
+}
+
+#[tokio::test]
+async fn locks_stay_held_through_an_upgrade_from_the_previous_release() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let older = Proxy::start(former(), adopting(&fleet)).await;
+    voters(&older, 3).await;
+    assert_eq!(take(&older, "lock:older", "me").await, Value::ok());
+    let newer = start(adopting(&fleet)).await;
+    assert_eq!(take(&newer, "lock:newer", "me").await, Value::ok());
+
+    for (proxy, key) in [(&older, "lock:newer"), (&newer, "lock:older")] {
+        assert!(take(proxy, key, "you").await.is_null());
+        assert_eq!(proxy.command(&["PEXPIRE", key, "50000"]).await, Value::Integer(1));
+    }
+
+    older.terminate();
+    ended(&older).await;
+    for key in ["lock:older", "lock:newer"] {
+        assert!(!takes_directly(&fleet[3], key).await);
+        assert_eq!(release(&newer, key, "me").await, Value::Integer(1));
+    }
+}
+
+#[tokio::test]
+async fn no_lock_begins_on_the_upstream_beside_a_proxy_without_shadows() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let (blind, _lacking) = (start(adopting(&fleet).set("adopt_shadows", false)).await, start(lacking(&fleet)).await);
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert!(take(&blind, "lock:a", "you").await.is_null());
+    assert!(proxy.command(&["SETNX", "lock:b", "me"]).await.is_error());
+
+    blind.terminate();
+    eventually(async || proxy.command(&["SETNX", "lock:b", "me"]).await == Value::Integer(1), "it to leave").await;
+}
+
+#[tokio::test]
+async fn an_upstream_that_is_a_primary_needs_other_keys_for_its_shadows() {
+    for (setting, is_refused) in
+        [("adopt_shadows=true", true), ("adopt_shadows=false", false), ("key_prefix=a:", false)]
+    {
+        let servers = ["check", "--primary=127.0.0.1:1", "--upstream=127.0.0.1:1", "--set=adopt=lock:*"];
+        let output = support::run_program(PROXY, &[&servers[..], &["--set", setting]].concat(), &[]).await;
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("would be one key"), is_refused, "{output:?}");
+    }
+}
