@@ -22,7 +22,7 @@ pub struct Guard<'a> {
     /// The entry to add or prolong, and its ttl.
     pub added: Option<(&'a [u8], Duration)>,
     pub dropped: [&'a [u8]; 2],
-    /// The code whose commands the upstream's user must be allowed to run.
+    /// The code whose commands the upstream's user must be allowed to run. Such a call drops no entries.
     pub checked: Option<&'a LockCode>,
     /// Whether a new shadow is a hash.
     pub is_hash: bool,
@@ -46,7 +46,11 @@ impl Guard<'_> {
 
         let mut words = vec![command.into(), script, "1".into(), Bytes::copy_from_slice(key), kind.into()];
         words.extend([Bytes::copy_from_slice(added), ttl.as_millis().to_string().into()]);
-        words.extend(self.dropped.map(Bytes::copy_from_slice));
+
+        // To drop an entry that no shadow has is a write, which a read-only user may not make.
+        let is_write = self.checked.is_some_and(LockCode::may_write);
+        let dropped = if is_write { [&b"none"[..], b""] } else { self.dropped };
+        words.extend(dropped.map(Bytes::copy_from_slice));
 
         for instruction in self.checked.iter().flat_map(|code| &code.instructions) {
             if let Instruction::Command(command) = instruction {
@@ -62,6 +66,11 @@ impl LockCode {
     /// Whether the code names a command that can take or prolong a lock.
     pub fn may_lock(&self) -> bool {
         self.command_names().any(|name| writes(name) && !deletes_only(name))
+    }
+
+    /// Whether the code names a command that can change a lock.
+    pub fn may_write(&self) -> bool {
+        self.command_names().any(|name| writes(name))
     }
 
     /// Whether the code names a command on a hash.

@@ -170,6 +170,8 @@ counters! {
     Counter adopted_without_shadow,
     /// Other proxies that lack one of this proxy's adopted patterns.
     Gauge adopt_differing_proxies,
+    /// Adopted patterns that may have locks on the upstream.
+    Gauge adopt_patterns_on_upstream,
     /// Lock commands and scripts, such as SET NX PX, that were relayed to the upstream because their key is not
     /// adopted.
     Counter unadopted_locks,

@@ -22,13 +22,19 @@ pub const LINK_REQUESTS: usize = 4_096;
 pub const SURVEY_PERIOD: Duration = Duration::from_secs(10);
 /// How long the upstream must be silent before an adopted lock goes on without its shadow.
 pub const GUARD_SILENCE: Duration = Duration::from_secs(1);
+/// Guards that one connection may have in flight. Dragonfly answers a long pipeline only at its end, which looks like silence.
+pub const GUARDS_IN_FLIGHT: usize = 64;
+/// How many pairs of a user and a key the proxy remembers the upstream's verdict for.
+pub const KNOWN_PERMISSIONS: usize = 16_384;
+/// The least time between a database's claim and its check, in which a rival claim arrives.
+pub const CLAIM_PAUSE: Duration = Duration::from_millis(10);
 /// How often a command looks for a lock that moves between the upstream and the primaries.
 pub const PLACING_TRIES: usize = 16;
 /// By how much a mark outlasts a lock on the upstream, whose command may be delayed.
 pub const MARK_SLACK: Duration = Duration::from_secs(2);
 /// How long a mark lasts after the last command on a lock without an expiry.
 pub const MARK_MAX_TIME: Duration = Duration::from_secs(24 * 3_600);
-/// The minimum time for which the primaries remember that a pattern is in use. Proxies that start within it skip the scan.
+/// The minimum time for which the primaries remember that a pattern is in use. Proxies that start within it do not wait for the scan.
 pub const IN_USE_TIME: Duration = Duration::from_secs(20 * 60);
 /// Maximum number of other proxies whose patterns are known, and of their messages that are queued.
 pub const PEERS: usize = 4_096;

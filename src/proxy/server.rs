@@ -324,7 +324,7 @@ fn start_adoption(service: &Service) -> JoinSet<()> {
         let clients = Arc::clone(&service.clients);
         tasks.spawn(Arc::clone(upstreams).report_hangs(move || clients.wake_all()));
         tasks.spawn(Arc::clone(&service.peers).run());
-        tasks.spawn(Arc::clone(&service.switches).run());
+        tasks.spawn(Arc::clone(&service.switches).run(Arc::clone(&service.counters)));
         let survey = Arc::clone(&service.survey);
         tasks.spawn(async move {
             loop {

@@ -193,9 +193,9 @@ pub enum CommandError {
         "ERR a request with several keys and more than {0} bytes is not passed on while the proxy's setting `adopt` makes some keys locks"
     )]
     AdoptedKeysUnseen(usize),
-    /// Another database has claimed the pattern of an adopted key.
+    /// The database that has claimed a key's pattern holds a lock of the same name.
     #[error(
-        "ERR the proxy's setting `adopt` makes '{key}' a lock of database {database}, which uses its pattern: keep a pattern's locks in one database"
+        "ERR the proxy's setting `adopt` holds '{key}' as a lock of database {database}: give each database's locks their own names"
     )]
     AdoptedDatabase {
         /// The lock key on which the command was refused.
@@ -204,7 +204,9 @@ pub enum CommandError {
         database: u32,
     },
     /// The upstream has answered the guard of an adopted lock with this error.
-    #[error("{0}; the proxy's setting `adopt` runs a script on this key on the upstream, as this user")]
+    #[error(
+        "{0}; the proxy's setting `adopt` needs EVAL, EVALSHA, TYPE, PTTL, PEXPIRE, GET, SET, HGET, HSET and DEL on this key on the upstream, as this user"
+    )]
     AdoptedGuard(String),
     /// A client asks for a cluster's nodes. It begins as on a standalone Redis, so that clients which probe fall back.
     #[error(
@@ -352,9 +354,7 @@ impl CommandError {
             }
             Self::AdoptedData(_) => "save data with a separate command, or leave the key out of `adopt`",
             Self::AdoptedDatabase { .. } => "give each database's locks a pattern of their own",
-            Self::AdoptedGuard(_) => {
-                "if this user may lock, allow it EVAL, EVALSHA, TYPE, TIME, PTTL, PEXPIRE, GET, SET, HGET, HSET and DEL on the upstream"
-            }
+            Self::AdoptedGuard(_) => "if this user may lock, allow it these commands",
             Self::AdoptedHash(..) => HASH_REMEDY,
             Self::AdoptedMark(_) => "begin the value with other bytes, or leave the key out of `adopt`",
             Self::AdoptedType { remedy, .. } => remedy,

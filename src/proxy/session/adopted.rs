@@ -1,12 +1,13 @@
 //! Runs lock code on adopted keys, and builds the reply that a single server would send.
 //!
-//! `placing` finds where a lock lives, with the `guard`. `switches` decides where a pattern's new locks begin, from what the
+//! `placing` finds where a lock lives, with the `guard`, whose `permissions` are kept. `switches` decides where a pattern's new locks begin, from what the
 //! `peers` say, and `marks` and `claims` keep other facts about it. `rehearsals` and `report` serve `adopt switch`.
 
 mod claims;
 pub(super) mod guard;
 mod marks;
 mod peers;
+mod permissions;
 mod placing;
 mod probe;
 mod rehearsals;
@@ -24,6 +25,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 
 pub(super) use self::peers::Peers;
+pub(super) use self::permissions::Permissions;
 pub(super) use self::probe::UpstreamProbe;
 pub(super) use self::rehearsals::Rehearsals;
 pub(super) use self::switches::Switches;

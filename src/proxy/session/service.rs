@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
 use super::accept::{ConnectionPermits, LOG_INTERVAL};
-use super::adopted::{Peers, Rehearsals, Switches, UpstreamProbe};
+use super::adopted::{Peers, Permissions, Rehearsals, Switches, UpstreamProbe};
 use super::objections::Objections;
 use super::upstream::Unblocker;
 use crate::certificates::Certificates;
@@ -78,6 +78,7 @@ pub struct Service {
     pub(crate) survey: Arc<Survey>,
     pub(crate) switches: Arc<Switches>,
     pub(super) rehearsals: Arc<Rehearsals>,
+    pub(super) permissions: Arc<Permissions>,
     /// The users of the current configuration. Unlike other settings, they also change for open connections.
     pub(super) users: watch::Sender<Arc<Users>>,
     server_info: ServerInfo,
@@ -124,6 +125,7 @@ impl Service {
         let name = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), server_info.tcp_port);
         Arc::new(Self {
             peers: Peers::new(&coordinator, &counters, &scripts, &switches, &rehearsals, adopt, name.clone()),
+            permissions: Arc::default(),
             objections: Objections::new(&coordinator, name),
             clock: coordinator.clock(),
             coordinator,

@@ -57,5 +57,11 @@ foreach ([0, 120, 86400] as $seconds) {
     $found = [$one->get(), $other->get(), $other->release(), $one->release(), $other->get()];
     expect("Cache::lock for $seconds s", $found, [true, false, false, true, true]);
 }
-expect('keys on the upstream', [(bool) $hosts[0]->store()->connection()->keys('adopted:laravel*')], [(bool) getenv('LOCKS_ON_UPSTREAM')]);
+
+// A lock without an expiry stays on the upstream.
+$upstream = new Redis();
+$upstream->connect('127.0.0.1', (int) getenv('UPSTREAM_PORT'));
+$upstream->select(1);
+$lives_there = fn (int $seconds) => !str_starts_with($upstream->get($upstream->keys("*import-$seconds")[0]), 'redlock-proxy:shadow');
+expect('locks on the upstream', array_map($lives_there, [0, 120]), [true, (bool) getenv('LOCKS_ON_UPSTREAM')]);
 echo "Laravel's scheduler and Cache::lock on two hosts\n";

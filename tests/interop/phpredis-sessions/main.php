@@ -43,7 +43,8 @@ join_children(...array_map(fn (int $worker) => begin(function () use ($ports, $w
 start_session($ports[0], $id);
 same(WORKERS * REQUESTS, $_SESSION['requests'], 'the requests counted in the session');
 same(1, connect($ports[1])->exists($lock), 'the lock, seen through the other proxy');
-same((int) getenv('LOCKS_ON_UPSTREAM'), connect(env('UPSTREAM_PORT'))->exists($lock), 'the lock on the upstream');
+$is_shadow = str_starts_with(connect(env('UPSTREAM_PORT'))->get($lock), 'redlock-proxy:shadow');
+same(!getenv('LOCKS_ON_UPSTREAM'), $is_shadow, 'whether the upstream has only a shadow');
 session_write_close();
 same(0, connect($ports[1])->exists($lock), 'the lock after the request');
 echo 'phpredis ' . phpversion('redis') . " session locking through two proxies\n";

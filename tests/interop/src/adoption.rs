@@ -173,7 +173,12 @@ impl Hosts {
         self.hand_over(servers, "moving:pending", LockState::Pending).await?;
 
         self.take("moving:held").await?;
-        stage::adopt(&servers.proxy.address(), &["switch", "*moving:*", "--yes"]).await?;
+        let mut switch = vec!["switch", "*moving:*", "--yes"];
+        if self.one.title().contains("by replay") {
+            // It sends a library's digests, but never the texts that have them.
+            switch.extend(["--accept", "scripts"]);
+        }
+        stage::adopt(&servers.proxy.address(), &switch).await?;
         self.hand_over(servers, "moving:held", LockState::Pending).await?;
 
         for (key, state) in [("moving:switched", LockState::Switched), ("relayed:only", LockState::Relayed)] {

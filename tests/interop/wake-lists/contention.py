@@ -31,7 +31,8 @@ def hand_over(pool, package, make):
     name = f"adopted:{package}:hand-over"
     (holder, take), (waiter, try_to_take) = (make(port, name) for port in PORTS)
     assert take() and not try_to_take()
-    assert UPSTREAM.exists(f"lock:{name}") == int(os.environ["LOCKS_ON_UPSTREAM"]), "the lock is in the wrong place"
+    is_shadow = UPSTREAM.get(f"lock:{name}").startswith(b"redlock-proxy:shadow")
+    assert is_shadow != int(os.environ["LOCKS_ON_UPSTREAM"]), "the lock is in the wrong place"
     blocked = UPSTREAM.info("commandstats").get("cmdstat_blpop")
     waiting = pool.submit(waiter.acquire)
     deadline = time.monotonic() + TIMEOUT_S

@@ -95,7 +95,7 @@ async fn a_renewal_restores_a_lost_shadow_and_a_stale_one_refuses_no_proxy() {
     assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "50000"]).await, Value::Integer(1));
     assert!(!takes_directly(&fleet[3], "lock:a").await);
 
-    fleet[3].command(&["SET", "lock:b", "redlock-proxy:shadow c1=99999999999999", "EX", "600"]).await;
+    fleet[3].command(&["SET", "lock:b", "redlock-proxy:shadow c1=0", "EX", "600"]).await;
     assert_eq!(proxy.command(&["SETNX", "lock:b", "me"]).await, Value::Integer(0));
     assert_eq!(take(&proxy, "lock:b", "me").await, Value::ok());
 }
@@ -185,25 +185,96 @@ async fn a_lock_without_an_expiry_stays_on_the_upstream() {
 }
 
 #[tokio::test]
-async fn a_second_database_is_refused_while_the_first_uses_the_pattern() {
+async fn a_second_database_locks_on_the_upstream_while_the_first_uses_the_pattern() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let options = adopting(&fleet).set("adopt", "lock:*,job:*").set("max_ttl_ms", 3_000);
     let (first, second) = (start(options.clone()).await, start(options).await);
     let (mut holder, mut other) = (first.connect().await, second.connect().await);
     holder.call(&["SELECT", "3"]).await;
+    let take = |key, value| ["SET", key, value, "NX", "PX", "2900"];
 
     // A read in the wrong database claims nothing.
     assert!(other.call(&["GET", "lock:a"]).await.is_null());
-    assert_eq!(holder.call(&["SET", "lock:a", "me", "NX", "PX", "2500"]).await, Value::ok());
-    eventually(async || other.call(&["GET", "lock:b"]).await.is_error(), "the claim to be stored").await;
-    for command in [&["GET", "lock:a"][..], &["DEL", "lock:a"], &["SET", "lock:b", "you", "NX", "PX", "2500"]] {
+    assert_eq!(holder.call(&take("lock:a", "me")).await, Value::ok());
+    for command in [&["GET", "lock:a"][..], &["DEL", "lock:a"], &take("lock:a", "you")] {
         let refusal = other.call(command).await;
         assert!(refusal.is_error() && refusal.text().contains("a lock of database 3"), "{refusal:?}");
     }
-    assert_eq!(other.call(&["SET", "job:a", "you", "NX", "PX", "2500"]).await, Value::ok());
 
-    let is_granted = async || other.call(&["SET", "lock:a", "you", "NX", "PX", "2500"]).await == Value::ok();
-    eventually(is_granted, "the claim to end").await;
+    assert_eq!(other.call(&take("lock:b", "you")).await, Value::ok());
+    assert_eq!(fleet[3].command(&["GET", "lock:b"]).await, Value::bulk("you"));
+    assert_eq!(holder.call(&take("lock:b", "me")).await, Value::ok());
+    assert_eq!(other.call(&["PEXPIRE", "lock:b", "2900"]).await, Value::Integer(1));
+    assert_eq!(other.call(&["DEL", "lock:b"]).await, Value::Integer(1));
+    assert_eq!(holder.call(&["GET", "lock:b"]).await, Value::bulk("me"));
+
+    assert_eq!(other.call(&take("job:a", "you")).await, Value::ok());
+    assert_eq!(second.counter("rlock_granted").await, 1);
+    let is_adopted = async || {
+        other.call(&["SET", "lock:c", "you", "NX", "PX", "10"]).await;
+        second.counter("rlock_granted").await > 1
+    };
+    eventually(is_adopted, "the claim to end").await;
+}
+
+#[tokio::test]
+async fn of_two_databases_that_claim_a_pattern_at_once_one_gets_the_primaries() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxies = [start(adopting(&fleet)).await, start(adopting(&fleet)).await];
+    let (mut one, mut other) = (proxies[0].connect().await, proxies[1].connect().await);
+    other.call(&["SELECT", "1"]).await;
+
+    let taken = tokio::join!(takes(&mut one, "lock:0", "me"), takes(&mut other, "lock:1", "you"));
+    assert_eq!(taken, (true, true));
+    assert_eq!(proxies[0].counter("rlock_granted").await + proxies[1].counter("rlock_granted").await, 1);
+}
+
+#[tokio::test]
+async fn pollers_whose_attempts_renew_a_lock_share_its_entry() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    let poll = async |_| {
+        let mut client = proxy.connect().await;
+        for _ in 0..10 {
+            for command in [&["MULTI"][..], &["SETNX", "lock:a", "me"], &["EXPIRE", "lock:a", "50"], &["EXEC"]] {
+                client.call(command).await;
+            }
+        }
+    };
+    join_all((0..10).map(poll)).await;
+
+    let entries = async || fleet[3].command(&["GET", "lock:a"]).await.text().matches('=').count();
+    eventually(async || entries().await == 1, "one entry").await;
+    assert_eq!(proxy.command(&["DEL", "lock:a"]).await, Value::Integer(1));
+    vanishes(&fleet[3], "lock:a").await;
+}
+
+#[tokio::test]
+async fn a_long_pipeline_is_no_silence_of_the_upstream() {
+    const LOCKS: usize = 3_000;
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    let mut client = proxy.connect().await;
+    for number in 0..LOCKS {
+        client.send(&["SET", &format!("lock:{number}"), "me", "NX", "EX", "50"]).await;
+    }
+    for _ in 0..LOCKS {
+        assert_eq!(client.read_reply().await, Value::ok());
+    }
+    assert_eq!(proxy.counter("adopted_without_shadow").await, 0);
+}
+
+#[tokio::test]
+async fn of_a_lock_in_both_places_the_upstreams_goes_on() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    fleet[3].command(&["SET", "lock:a", "direct", "EX", "50"]).await;
+
+    for (holder, reply) in [("me", 0), ("direct", 1)] {
+        let script = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('expire',KEYS[1],50) end return 0";
+        assert_eq!(proxy.command(&["EVAL", script, "1", "lock:a", holder]).await, Value::Integer(reply));
+    }
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Execution, OUTDATED, Tried, unchanged};
+use super::{Execution, OUTDATED, Served, Tried};
 use crate::adopt::{Consulted, Evaluated, KeyChange};
 use crate::coordinator::reads::Records;
 use crate::lock::{GrantState, Moment, SafetyBounds};
@@ -39,11 +39,13 @@ impl Execution<'_> {
         let coordinator = self.coordinator;
         let latest = state.latest();
         let read_at = read.with(|records| records.asked);
+        let already_renewed =
+            || Some(Served { evaluated: evaluated.clone(), lock: None, grant: Some(latest.grant().to_vec().into()) });
         let was_written = self.patience.first_held.as_ref().is_some_and(|first| {
             first.grant() != latest.grant() || first.version() < latest.version() && state.is_chosen()
         });
         if was_written && self.has_same_ttl(evaluated, state, (self.patience.began, read_at)) {
-            return Some(Ok(unchanged(evaluated.clone())));
+            return Some(Ok(already_renewed()));
         }
 
         // The holder's release must not queue behind a crowd.
@@ -64,7 +66,7 @@ impl Execution<'_> {
         // The grant itself may have been written after the arrival.
         let arrived = self.code.arrived.unwrap_or(self.patience.began);
         if self.has_same_ttl(evaluated, state, (arrived, read_at)) {
-            return Some(Ok(unchanged(evaluated.clone())));
+            return Some(Ok(already_renewed()));
         }
 
         // A take is meant for no particular grant. But after a delay, it must not shorten a later one.

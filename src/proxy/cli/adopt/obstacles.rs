@@ -7,6 +7,7 @@ use crate::protocol::Answer;
 /// The documented differences from one Redis for which there is no cause.
 pub(super) const UNCHECKABLE: &str = "This command cannot check for:
   - subscribers that bypass the proxies, and code that has not run since the proxies started;
+  - users of the upstream that may not run scripts on their locks;
   - programs that delete locks with FLUSHALL, or wait for a cache invalidation;
   - extensions that add up to more than max_ttl_ms;
   - code that needs a lock to change atomically with other keys, its exact PTTL, or the reply of its PUBLISH;

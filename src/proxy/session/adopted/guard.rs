@@ -49,9 +49,7 @@ pub(super) async fn call(guard: Guard<'_>, key: &[u8], link: &UpstreamLink, serv
         Some(reply) => Some(reply),
         None => link.ask_promptly(guard.with_text(key)).await,
     };
-    let Some(reply) = reply else {
-        return if link.is_permitted() { Ok(Found::Unavailable) } else { Err(Reply::Error(UNVERIFIED.into())) };
-    };
+    let Some(reply) = reply else { return check_unasked(key, link, service).map(|()| Found::Unavailable) };
 
     let found = match reply.trim_ascii_end() {
         [b':', left_ms @ ..] => Found::Lock(lifetime(parse_integer(left_ms).unwrap_or(-1))),
@@ -60,12 +58,23 @@ pub(super) async fn call(guard: Guard<'_>, key: &[u8], link: &UpstreamLink, serv
         [b'-', error @ ..] => {
             let error = CommandError::AdoptedGuard(String::from_utf8_lossy(error).into_owned());
             service.report_refused(None, "eval", key, &error);
+            service.permissions.note_denied(link, key, &service.switches);
             return Err(error.into());
         }
         _ => Found::NoLock,
     };
-    link.note_permitted();
+
+    let has_written = found == Found::NoLock && guard.checked.is_some_and(LockCode::may_write);
+    if has_written && link.user.is_some() {
+        Box::pin(service.permissions.note_allowed(link, key, &service.switches)).await;
+    }
     Ok(found)
+}
+
+/// Fails unless the upstream, which cannot be asked, is known to let the client's user change `key`.
+fn check_unasked(key: &[u8], link: &UpstreamLink, service: &Service) -> Result<(), Reply> {
+    let is_allowed = service.permissions.allows(link, key, &service.switches);
+    if is_allowed { Ok(()) } else { Err(Reply::Error(UNVERIFIED.into())) }
 }
 
 /// Converts a reply of `PTTL` for an existing key.
@@ -111,8 +120,8 @@ pub(in crate::session) async fn check_read(
                 format!("NOPERM '{}' is an adopted lock: allow this user EXISTS on it, on the upstream", shown(key));
             Err(Reply::Error(text.into()))
         }
-        None if !link.is_permitted() => Err(Reply::Error(UNVERIFIED.into())),
-        Some(_) | None => Ok(()),
+        Some(_) => Ok(()),
+        None => check_unasked(key, link, service),
     }
 }
 

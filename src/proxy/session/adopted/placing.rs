@@ -4,7 +4,7 @@
 //! 2. Otherwise the code runs on the primaries. If it may take or prolong the lock, the guard has added an entry to its shadow.
 //! 3. Afterwards that entry becomes the grant's, or is dropped. A release drops its grant's entry.
 //! 4. Without the upstream, the code runs without a shadow, unless the pattern has a [mark](super::marks).
-//! 5. Before a lock begins or goes on on the upstream, the pattern is marked, and the primaries must not have the lock.
+//! 5. Before a lock begins or goes on on the upstream, the pattern is marked. It begins only if the primaries do not have it.
 //!
 //! `tests/model` checks these rules.
 
@@ -16,7 +16,7 @@ use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::guard::{self, Found};
-use super::switches::Stage;
+use super::switches::{Pattern, Stage};
 use super::{KeyOutcome, failure, on_primaries};
 use crate::command::CommandError;
 use crate::command::adopt::{Guard, KeyChange, LockCode, OnFree, shown};
@@ -81,22 +81,30 @@ impl Placing<'_> {
             return Err(Reply::Error(CONFLICT.into()));
         }
 
+        let claimant = self.other_database(stage).await;
         let lacks_expiry = self.may_lock && self.code.takes_without_expiry(self.now_ms());
-        let begins_on_upstream = self.may_lock && (stage <= Stage::Upstream || lacks_expiry);
+        let begins_on_upstream = self.may_lock && (stage <= Stage::Upstream || lacks_expiry || claimant.is_some());
         let mut entry = (self.may_lock && !begins_on_upstream).then(|| self.new_entry());
         let mut found = self.guard(entry.as_ref()).await?;
-        if let Err(reply) = self.check_database().await {
-            self.settle(entry.as_ref(), found, None);
-            return Err(reply);
-        }
 
         if let Found::Lock(left) = found {
             let on_free = if begins_on_upstream { OnFree::Run } else { OnFree::Skip };
             return Box::pin(self.continue_on_upstream(left, on_free, lacks_expiry)).await;
         }
+        if let Some(database) = claimant {
+            return Box::pin(self.run_in_other_database(database, found, lacks_expiry)).await.map(Some);
+        }
         if begins_on_upstream {
-            if let Some(outcome) = Box::pin(self.begin_on_upstream(found, lacks_expiry)).await? {
-                return Ok(Some(outcome));
+            if lacks_expiry && self.has_unshadowed_company() {
+                return Err(self.refuse(CommandError::AdoptedNoExpiry(shown(self.key()))));
+            }
+            if found == Found::Unavailable {
+                return Err(Reply::Error(NEEDS_UPSTREAM.into()));
+            }
+
+            // Without a quorum, the code waits for one as any other does.
+            if Box::pin(self.reserve_upstream(lacks_expiry)).await == Ok(true) {
+                return Box::pin(self.begin_on_upstream(lacks_expiry)).await.map(Some);
             }
 
             // The code may prolong the lock on the primaries.
@@ -134,13 +142,15 @@ impl Placing<'_> {
         self.max_ttl() + Duration::from_millis(ADOPTED_MARGIN_MAX_MS)
     }
 
-    async fn check_database(&self) -> Result<(), Reply> {
+    /// Returns the database that has claimed one of the lock's patterns, if that is not the client's.
+    async fn other_database(&self, stage: Stage) -> Option<u32> {
         for pattern in self.service.switches.of(self.key()) {
-            if let Err(database) = pattern.claim.check(self.link.database, self.may_lock).await {
-                return Err(self.refuse(CommandError::AdoptedDatabase { key: shown(self.key()), database }));
+            let may_lock = self.may_lock && (stage > Stage::Upstream || pattern.has_recent_renewal());
+            if let Err(database) = pattern.claim.check(self.link.database, may_lock).await {
+                return Some(database);
             }
         }
-        Ok(())
+        None
     }
 
     async fn run_on_primaries(&self, entry: Option<&Entry>, found: Found, may_begin: bool) -> Placed {
@@ -166,6 +176,9 @@ impl Placing<'_> {
         let Some(outcome) = on_primaries(self.code, served, self.service) else { return Ok(None) };
         if outcome.replies.is_err() || outcome.change == KeyChange::Release {
             return Ok(Some(outcome));
+        }
+        if !may_begin && outcome.change.ttl_ms().is_some() {
+            self.service.switches.of(self.key()).for_each(Pattern::note_renewal);
         }
         if has_shadow && entry.is_some_and(|entry| entry.ends <= Instant::now()) && outcome.change.ttl_ms().is_some() {
             return Err(failure(TOO_SLOW, outcome.is_repeatable));
@@ -193,38 +206,47 @@ impl Placing<'_> {
 
         // The margin covers the upstream's clock, and the way of the reply.
         let lasting = |ttl_ms: u64| Duration::from_millis(ttl_ms + ttl_ms / 100 + ADOPTED_ACQUIRE_MS);
-        let added = change.and_then(KeyChange::ttl_ms).map(|ttl_ms| (grant.unwrap_or(own), lasting(ttl_ms)));
+        let added = change.and_then(KeyChange::ttl_ms).map(|ttl_ms| (grant.unwrap_or(b"unknown"), lasting(ttl_ms)));
         let guard = Guard { added, dropped: [own, ended], checked: None, is_hash: self.code.uses_hash() };
         self.link.send(if found == Found::NoLock { guard.by_digest(self.key()) } else { guard.with_text(self.key()) });
     }
 
     /// Runs the code on a lock that the guard has found on the upstream, with this much time `left`.
     async fn continue_on_upstream(&self, left: Duration, on_free: OnFree, lacks_expiry: bool) -> Placed {
-        // A free lock may not begin there beside a proxy without shadows.
-        let on_free = if self.has_unshadowed_company() { OnFree::Skip } else { on_free };
-        if self.may_lock && !self.reserve_upstream(left, lacks_expiry).await? {
-            return Ok(None);
+        if self.may_lock {
+            self.mark(left, lacks_expiry).await?;
         }
-        self.run_on_upstream(on_free).await
+
+        // If the primaries have it too, their holder learns of its loss. But no lock may begin beside that one.
+        let may_begin = on_free == OnFree::Run && !self.has_unshadowed_company() && self.is_free_on_primaries().await?;
+        self.run_on_upstream(if may_begin { OnFree::Run } else { OnFree::Skip }).await
     }
 
-    /// Runs the code on the upstream, where the guard has found no lock. Returns `None` if the primaries may have it.
-    async fn begin_on_upstream(&self, found: Found, lacks_expiry: bool) -> Placed {
-        if lacks_expiry && self.has_unshadowed_company() {
-            return Err(self.refuse(CommandError::AdoptedNoExpiry(shown(self.key()))));
-        }
+    /// Runs the code on the upstream, since the primaries have the pattern's locks of another `database`.
+    async fn run_in_other_database(
+        &self,
+        database: u32,
+        found: Found,
+        lacks_expiry: bool,
+    ) -> Result<KeyOutcome, Reply> {
         if found == Found::Unavailable {
             return Err(Reply::Error(NEEDS_UPSTREAM.into()));
         }
-        // Without a quorum, the code waits for one as any other does.
-        if self.reserve_upstream(Duration::ZERO, lacks_expiry).await != Ok(true) {
-            return Ok(None);
+
+        // A record does not name its database, so it may be this client's, from before the claim.
+        if self.has_unshadowed_company() || !self.reserve_upstream(lacks_expiry).await? {
+            return Err(self.refuse(CommandError::AdoptedDatabase { key: shown(self.key()), database }));
         }
+        self.begin_on_upstream(lacks_expiry).await
+    }
+
+    /// Runs the code on the upstream, where the guard has found no lock, after [`Self::reserve_upstream`].
+    async fn begin_on_upstream(&self, lacks_expiry: bool) -> Result<KeyOutcome, Reply> {
         if lacks_expiry {
             self.service.report_missing_expiry(self.key());
         }
         if let Some(outcome) = self.run_on_upstream(OnFree::Run).await? {
-            return Ok(Some(outcome));
+            return Ok(outcome);
         }
 
         // The key is a shadow: another client is taking the lock on the primaries, or its entry is stale.
@@ -232,19 +254,33 @@ impl Placing<'_> {
             return Err(Reply::NullArray);
         }
         let replies = self.code.replies_when_excluded(self.now_ms()).ok_or_else(|| self.not_run(MOVING))?;
-        Ok(Some(KeyOutcome::unchanged(Ok(replies))))
+        Ok(KeyOutcome::unchanged(Ok(replies)))
     }
 
     fn has_unshadowed_company(&self) -> bool {
         self.service.switches.of(self.key()).any(|pattern| pattern.company().adopts_without_shadows)
     }
 
-    /// Marks the lock's patterns for what is `left` of it and what the code may add. Returns whether it is free on the primaries.
-    async fn reserve_upstream(&self, left: Duration, lacks_expiry: bool) -> Result<bool, Reply> {
+    /// Returns whether a lock may begin on the upstream.
+    async fn reserve_upstream(&self, lacks_expiry: bool) -> Result<bool, Reply> {
+        // A refusal need not leave the long mark of a lock without an expiry.
+        if lacks_expiry && !self.is_free_on_primaries().await? {
+            return Ok(false);
+        }
+        if self.may_lock {
+            self.mark(Duration::ZERO, lacks_expiry).await?;
+        }
+        self.is_free_on_primaries().await
+    }
+
+    /// Marks the lock's patterns for what is `left` of it and what the code may add.
+    async fn mark(&self, left: Duration, lacks_expiry: bool) -> Result<(), Reply> {
         let added = if lacks_expiry { Duration::MAX } else { self.code.longest_ttl(self.now_ms()).max(self.max_ttl()) };
         let marks = self.service.switches.of(self.key()).map(|pattern| pattern.mark.extend(left.saturating_add(added)));
-        try_join_all(marks).await.map_err(|reason| self.not_run(reason))?;
+        try_join_all(marks).await.map(drop).map_err(|reason| self.not_run(reason))
+    }
 
+    async fn is_free_on_primaries(&self) -> Result<bool, Reply> {
         let read = LockCode::command("exists", self.code.resource.clone());
         match self.service.coordinator.serve(&read, self.service.command_limits().max_ttl, self.client).await {
             Ok(served) => Ok(served.evaluated.replies == [Reply::Integer(0)]),

@@ -84,20 +84,17 @@ impl UpstreamProbe {
     /// Scans all databases, and returns how long the locks of `pattern` may last, if there are any. The outer `None` means
     /// that the scan was not completed.
     pub(super) async fn longest_lock(&self, pattern: &[u8], adopt: &Adopt) -> Option<Option<Duration>> {
-        let scan = async {
-            let mut server = self.connect().await?;
-            let mut longest = None;
-            for database in 0_u32.. {
-                // A server without `SELECT` has one database.
-                match server.ask(&[b"SELECT", database.to_string().as_bytes()]).await.ok()? {
-                    Answer::Error(error) if error.starts_with(b"ERR") && database > 0 => break,
-                    Answer::Error(error) if !error.starts_with(b"ERR") => return None,
-                    _ => longest = longest.max(scan(&mut server, pattern, adopt).await?),
-                }
+        let mut server = self.connect().await?;
+        let mut longest = None;
+        for database in 0_u32.. {
+            // A server without `SELECT` has one database.
+            match server.ask(&[b"SELECT", database.to_string().as_bytes()]).await.ok()? {
+                Answer::Error(error) if error.starts_with(b"ERR") && database > 0 => break,
+                Answer::Error(error) if !error.starts_with(b"ERR") => return None,
+                _ => longest = longest.max(scan(&mut server, pattern, adopt).await?),
             }
-            Some(longest)
-        };
-        timeout(SWITCH_READ_TIME, scan).await.ok()?
+        }
+        Some(longest)
     }
 
     pub(super) async fn identity(&self) -> UpstreamIdentity {

@@ -13,7 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::claims::Claim;
 use super::marks::Mark;
@@ -21,7 +22,8 @@ use super::probe::UpstreamProbe;
 use crate::command::adopt::{Adopt, shown};
 use crate::command::{CommandError, glob};
 use crate::coordinator::Coordinator;
-use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX};
+use crate::counters::Counters;
+use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SWITCH_READ_TIME};
 use crate::primary::MaxTtl;
 
 /// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
@@ -65,6 +67,7 @@ pub(crate) struct Switches {
 pub(super) struct Pattern {
     pub(super) text: Bytes,
     is_pending: bool,
+    max_ttl: MaxTtl,
     facts: Mutex<Facts>,
     updating: tokio::sync::Mutex<()>,
     pub(super) mark: Mark,
@@ -78,6 +81,10 @@ struct Facts {
     /// Whether a lock may be on the primaries. It stays set, since such a lock may be renewed for ever.
     is_served: bool,
     coverage: Coverage,
+    /// Whether a scan for the upstream's locks has been completed, or is running in the background.
+    is_scanned: bool,
+    /// When a lock was last renewed on the primaries while none could begin there.
+    renewed_at: Option<Instant>,
 }
 
 /// Whether the pattern's mark covers the locks that were taken before its adoption.
@@ -96,7 +103,7 @@ impl Pattern {
     }
 
     pub(super) fn stage(&self) -> Stage {
-        let Facts { company, is_switched, is_served, coverage } = *self.facts();
+        let Facts { company, is_switched, is_served, coverage, .. } = *self.facts();
         if company.is_pending_without_shadows && is_switched {
             return Stage::Conflict;
         }
@@ -120,6 +127,16 @@ impl Pattern {
     pub(super) fn company(&self) -> Company {
         self.facts().company
     }
+
+    pub(super) fn note_renewal(&self) {
+        self.facts().renewed_at = Some(Instant::now());
+    }
+
+    /// Whether a lock may still be on the primaries, although none begins there.
+    pub(super) fn has_recent_renewal(&self) -> bool {
+        let max_ttl = Duration::from_millis(self.max_ttl.ttl().as_millis());
+        self.facts().renewed_at.is_some_and(|at| at.elapsed() < max_ttl + 2 * PEER_INTERVAL)
+    }
 }
 
 impl Switches {
@@ -132,6 +149,7 @@ impl Switches {
         let pattern = |text: &Bytes| Pattern {
             text: text.clone(),
             is_pending: adopt.pending_patterns().contains(text),
+            max_ttl: max_ttl.clone(),
             facts: Mutex::default(),
             updating: tokio::sync::Mutex::default(),
             mark: Mark::new(coordinator, text),
@@ -190,9 +208,18 @@ impl Switches {
     }
 
     /// Keeps the stages current, for as long as the proxy runs.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, counters: Arc<Counters>) {
+        let mut scans = JoinSet::new();
         loop {
             let pause = if self.update_all().await { PEER_INTERVAL } else { RECONNECT_MAX };
+            counters.adopt_patterns_on_upstream.set(self.count_marked().await);
+            for (index, pattern) in self.patterns.iter().enumerate() {
+                let is_adopted = self.adopt.has_shadows && pattern.stage() == Stage::Primaries;
+                if is_adopted && !std::mem::replace(&mut pattern.facts().is_scanned, true) {
+                    scans.spawn(Arc::clone(&self).mark_missed_locks(index));
+                }
+            }
+
             tokio::select! {
                 () = sleep(pause) => {}
                 () = self.company_changed.notified() => {}
@@ -200,10 +227,25 @@ impl Switches {
         }
     }
 
+    /// Scans without a time limit. The mark may be too short if the first scan was cut off, or the pattern has been adopted before.
+    async fn mark_missed_locks(self: Arc<Self>, index: usize) {
+        let pattern = &self.patterns[index];
+        let Some(Some(longest)) = self.upstream.longest_lock(&pattern.text, &self.adopt).await else { return };
+        while pattern.mark.extend(longest).await.is_err() {
+            sleep(RECONNECT_MAX).await;
+        }
+    }
+
     /// Returns whether the primaries have answered for all patterns.
     pub(crate) async fn update_all(&self) -> bool {
         let patterns = self.patterns.iter().filter(|_| self.adopt.has_shadows);
         join_all(patterns.map(|pattern| self.update(pattern))).await.iter().all(Result::is_ok)
+    }
+
+    /// Returns how many patterns may have locks on the upstream. One whose mark cannot be read counts.
+    async fn count_marked(&self) -> u64 {
+        let marks = self.patterns.iter().filter(|_| self.adopt.has_shadows).map(|pattern| pattern.mark.is_set());
+        join_all(marks).await.iter().map(|mark| u64::from(*mark != Ok(false))).sum()
     }
 
     /// Ends the stage [`Stage::Undecided`] of `key`.
@@ -234,7 +276,7 @@ impl Switches {
         }
 
         let is_ending = in_use.is_none_or(|flag| flag.left < self.in_use_time() / 2);
-        if pattern.stage() == Stage::Primaries && is_ending {
+        if (pattern.stage() == Stage::Primaries || pattern.has_recent_renewal()) && is_ending {
             self.extend_use(&pattern.text).await?;
         }
         Ok(())
@@ -256,12 +298,15 @@ impl Switches {
     /// Marks `pattern` for as long as its locks on the upstream may last. If it `was_relayed`, some may yet arrive there.
     pub(super) async fn cover(&self, pattern: &Pattern, was_relayed: bool) -> Result<(), String> {
         let max_ttl = Duration::from_millis(self.max_ttl.ttl().as_millis());
-        let longest = self.upstream.longest_lock(&pattern.text, &self.adopt).await.unwrap_or(Some(max_ttl));
+        let scanned =
+            timeout(SWITCH_READ_TIME, self.upstream.longest_lock(&pattern.text, &self.adopt)).await.ok().flatten();
+        let longest = scanned.unwrap_or(Some(max_ttl));
         if was_relayed || longest.is_some() {
             pattern.mark.extend(longest.unwrap_or_default().max(max_ttl)).await?;
         }
 
         let mut facts = pattern.facts();
+        facts.is_scanned = scanned.is_some();
         if !facts.company.relays {
             facts.coverage = Coverage::Complete;
             tracing::info!(pattern = shown(&pattern.text), "new locks of a pattern begin on the primaries");

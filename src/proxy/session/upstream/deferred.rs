@@ -87,8 +87,9 @@ impl UpstreamRelay {
     /// Returns the link for a lock command that starts now.
     pub(in crate::session) fn link(&mut self) -> UpstreamLink {
         let database = self.database();
-        let has_named_user = self.client_state.identity().credentials.has_named_user();
-        self.link.get_or_insert_with(|| Box::new(LinkEnd::new())).link(database, has_named_user)
+        let credentials = &self.client_state.identity().credentials;
+        let user = credentials.0.first().filter(|_| credentials.has_named_user()).cloned();
+        self.link.get_or_insert_with(|| Box::new(LinkEnd::new())).link(database, user)
     }
 
     /// Sends the requests that lock commands have made over their links.

@@ -2,14 +2,14 @@
 //! database.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::deferred::PendingWrite;
-use crate::limits::GUARD_SILENCE;
+use crate::limits::{GUARD_SILENCE, GUARDS_IN_FLIGHT};
 
 /// Silence is measured in this many steps, so that a stall of the proxy itself counts as only one.
 const SILENCE_STEPS: u32 = 10;
@@ -20,8 +20,8 @@ pub(in crate::session) struct UpstreamLink {
     requests: mpsc::UnboundedSender<PendingWrite>,
     state: Arc<LinkState>,
     pub(in crate::session) database: u32,
-    /// Whether the client has logged in to the upstream as a user whose rights the proxy does not know.
-    has_named_user: bool,
+    /// The client's user on the upstream, unless that is `default` or the configured one.
+    pub(in crate::session) user: Option<Bytes>,
 }
 
 /// The relay's end.
@@ -30,11 +30,9 @@ pub(super) struct LinkEnd {
     link: UpstreamLink,
 }
 
-#[derive(Default)]
 struct LinkState {
     replies: AtomicU64,
-    /// Whether the upstream has let the client's user run the guard.
-    is_permitted: AtomicBool,
+    prompt_requests: Semaphore,
 }
 
 impl UpstreamLink {
@@ -51,6 +49,7 @@ impl UpstreamLink {
 
     /// Like [`Self::ask`], but gives up once the upstream has been silent for [`GUARD_SILENCE`].
     pub(in crate::session) async fn ask_promptly(&self, words: Vec<Bytes>) -> Option<Bytes> {
+        let _permit = self.state.prompt_requests.acquire().await.ok()?;
         let mut reply = self.submit(PendingWrite::prompt(words));
         let mut silent_steps = 0;
         while silent_steps < SILENCE_STEPS {
@@ -70,15 +69,6 @@ impl UpstreamLink {
         let _ = self.requests.send(write);
         reply
     }
-
-    pub(in crate::session) fn note_permitted(&self) {
-        self.state.is_permitted.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether the client may use adopted locks while the upstream cannot check its rights.
-    pub(in crate::session) fn is_permitted(&self) -> bool {
-        !self.has_named_user || self.state.is_permitted.load(Ordering::Relaxed)
-    }
 }
 
 impl LinkEnd {
@@ -88,19 +78,16 @@ impl LinkEnd {
     )]
     pub(super) fn new() -> Self {
         let (sender, requests) = mpsc::unbounded_channel();
-        let link = UpstreamLink { requests: sender, state: Arc::default(), database: 0, has_named_user: false };
+        let state = LinkState { replies: AtomicU64::new(0), prompt_requests: Semaphore::new(GUARDS_IN_FLIGHT) };
+        let link = UpstreamLink { requests: sender, state: Arc::new(state), database: 0, user: None };
         Self { requests, link }
     }
 
-    pub(super) fn link(&self, database: u32, has_named_user: bool) -> UpstreamLink {
-        UpstreamLink { database, has_named_user, ..self.link.clone() }
+    pub(super) fn link(&self, database: u32, user: Option<Bytes>) -> UpstreamLink {
+        UpstreamLink { database, user, ..self.link.clone() }
     }
 
     pub(super) fn note_reply(&self) {
         self.link.state.replies.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn note_login(&self) {
-        self.link.state.is_permitted.store(false, Ordering::Relaxed);
     }
 }

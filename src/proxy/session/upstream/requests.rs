@@ -341,7 +341,6 @@ impl UpstreamRelay {
                 self.upstream_auth.state = if decides { AuthState::NextReply } else { AuthState::Unknown };
                 self.upstream_auth.may_have_left_database |= has_password;
                 self.allow_client_id_retry();
-                self.link.iter().for_each(|link| link.note_login());
                 self.upstream_auth.authenticated |= effect == Effect::Authenticate || head.words > 2;
             }
             Effect::Reset => {

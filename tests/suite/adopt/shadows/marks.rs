@@ -4,7 +4,7 @@ use support::{Fault, Fleet, Kind, Proxy, Relay, Value, eventually};
 
 use super::{adopting, takes, takes_directly};
 use crate::adopt::{release, take};
-use crate::common::start;
+use crate::common::{ended, start};
 
 /// Starts a proxy whose link to the upstream can be cut.
 async fn linked(fleet: &Fleet, max_ttl_ms: u64) -> (Relay, Proxy) {
@@ -110,4 +110,29 @@ async fn a_stall_of_the_proxy_is_no_silence_of_the_upstream() {
     link.heal();
     proxy.resume();
     assert!(client.read_reply().await.is_null());
+}
+
+#[tokio::test]
+async fn a_refused_take_without_an_expiry_leaves_no_mark() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert_eq!(proxy.command(&["SETNX", "lock:a", "you"]).await, Value::Integer(0));
+
+    fleet[3].kill();
+    assert_eq!(proxy.command(&["EXPIRE", "lock:a", "50"]).await, Value::Integer(1));
+}
+
+#[tokio::test]
+async fn a_pattern_that_is_adopted_again_is_marked_for_the_locks_in_between() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert_eq!(proxy.counter("adopt_patterns_on_upstream").await, 0);
+    proxy.terminate();
+    ended(&proxy).await;
+
+    assert!(takes_directly(&fleet[3], "lock:between").await);
+    let proxy = start(adopting(&fleet)).await;
+    eventually(async || proxy.counter("adopt_patterns_on_upstream").await == 1, "the mark").await;
 }

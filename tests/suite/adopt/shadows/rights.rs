@@ -43,8 +43,37 @@ async fn a_user_without_the_key_neither_sees_nor_changes_a_lock() {
 }
 
 #[tokio::test]
+async fn a_user_who_may_not_write_frees_no_lock() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    let mut reader = log_in(&fleet, &proxy, "reader", "~* +@all -@write").await;
+    assert!(takes(&mut proxy.connect().await, "lock:a", "me").await);
+
+    for command in [&["DEL", "lock:a"][..], &["EVAL", RELEASE, "1", "lock:a", "me"]] {
+        assert!(reader.call(command).await.is_error(), "{command:?}");
+    }
+    assert_eq!(reader.call(&["GET", "lock:a"]).await, Value::bulk("me"));
+}
+
+#[tokio::test]
+async fn without_the_upstream_each_connection_of_a_user_has_the_rights_that_it_has_shown() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    let mut shop = log_in(&fleet, &proxy, "shop", "~* +@all").await;
+    let mut pooled = log_in(&fleet, &proxy, "shop", "~* +@all").await;
+    let mut alice = log_in(&fleet, &proxy, "alice", "~lock:a:* +@all").await;
+    assert!(takes(&mut shop, "lock:b:1", "shop").await && takes(&mut alice, "lock:a:1", "alice").await);
+
+    fleet[3].pause();
+    assert!(alice.call(&["DEL", "lock:b:1"]).await.is_error_with("UPSTREAMDOWN"));
+    assert_eq!(alice.call(&["EXPIRE", "lock:a:1", "50"]).await, Value::Integer(1));
+    assert_eq!(pooled.call(&["EXPIRE", "lock:b:1", "50"]).await, Value::Integer(1));
+    assert!(takes(&mut pooled, "lock:b:2", "shop").await);
+}
+
+#[tokio::test]
 async fn the_manuals_commands_are_enough_and_grant_no_others() {
-    const NEEDED: &str = "~lock:* +eval +evalsha +type +time +pttl +pexpire +get +set +hget +hset +del";
+    const NEEDED: &str = "~lock:* +eval +evalsha +type +pttl +pexpire +get +set +hget +hset +del";
     let fleet = Fleet::start(Kind::any_with(Feature::ReferenceReplies), 4).await;
     let proxy = start(adopting(&fleet)).await;
     let mut client = log_in(&fleet, &proxy, "app", NEEDED).await;
