@@ -9,43 +9,39 @@
 //! `acquire`, `extend`, `release` and `inspect` implement the commands. Clients that wait for a lock join its
 //! queue, which spans all proxies (`waiting`). `keeping` keeps held locks alive.
 
-mod acquire;
+pub(crate) mod acquire;
 mod admission;
-mod adopted;
 mod client_presence;
-mod deletes;
+pub(crate) mod deletes;
 mod inspect;
-mod keeping;
+pub(crate) mod keeping;
 mod notices;
-mod reads;
+pub(crate) mod reads;
 mod release;
-mod reporting;
+pub(crate) mod reporting;
 mod request;
-mod retry;
-mod stalls;
+pub(crate) mod retry;
+pub(crate) mod stalls;
 mod stragglers;
-mod tombstones;
+pub(crate) mod tombstones;
 mod waiting;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use self::acquire::hints::Hints;
 pub use self::acquire::round::ValidityWindow;
 pub use self::acquire::{Acquired, Grant};
 use self::admission::Admission;
-use self::adopted::Adopted;
-pub use self::adopted::{AdoptedLock, FLAG_LABELS, Flag, Served, Unserved};
 pub use self::client_presence::{ClientPresence, Identify, Identity};
 pub use self::inspect::{Inspection, LockHolder};
 use self::keeping::Keeping;
 pub use self::keeping::extend::{Extended, ExtendedSeveral, Extension, Retry, Within};
 pub use self::keeping::leases::{LockSession, LockSlot, Loss, ReserveError};
+use self::keeping::repair::Confirm;
 pub use self::release::{Released, ReleasedSeveral};
 use self::reporting::Reporting;
 pub use self::reporting::history::LOG_TARGET as HISTORY_TARGET;
@@ -64,7 +60,7 @@ use crate::limits::{ATTEMPTS_DEFAULT, QUEUES_SCANNED};
 use crate::lock::queue::Summary;
 pub use crate::lock::queue::{HeldBy, QueueLimits, SeenHolder};
 use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, Resource, SafetyBounds, Token, Ttl};
-use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket};
+use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket, WallClock};
 use crate::set::LockSet;
 use crate::settings::{LockLimits, SessionConfig};
 
@@ -82,7 +78,8 @@ pub struct Coordinator {
     counters: Arc<Counters>,
     queues: WaitQueues,
     admission: Admission,
-    adopted: Adopted,
+    /// Set if the proxy serves adopted locks.
+    confirmer: OnceLock<Weak<dyn Confirm>>,
     keeping: Keeping,
     reporting: Reporting,
     stalls: Stalls,
@@ -93,7 +90,7 @@ pub struct Coordinator {
     hints: Arc<Hints>,
     signs: WriterSigns,
     /// Where other proxies' messages about adoption go, with their senders.
-    adoption_inbox: OnceLock<mpsc::Sender<(u64, Bytes)>>,
+    inboxes: std::sync::Mutex<Vec<notices::Inbox>>,
 }
 
 impl Coordinator {
@@ -124,14 +121,14 @@ impl Coordinator {
             queues: WaitQueues::new(coordinator.clone(), &rules, clock, Arc::clone(&counters)),
             counters,
             admission,
-            adopted: Adopted::default(),
+            confirmer: OnceLock::new(),
             keeping: Keeping::new(&rules.sessions),
             reporting: Reporting::new(rules.sender),
             stalls: Stalls::default(),
             stragglers: Stragglers::default(),
             permit_scans,
             hints: Arc::default(),
-            adoption_inbox: OnceLock::new(),
+            inboxes: std::sync::Mutex::default(),
             signs: WriterSigns::new(clock.now()),
         })
     }
@@ -145,9 +142,58 @@ impl Coordinator {
         self.clock
     }
 
+    /// Returns the Unix time in milliseconds according to the primaries' clocks (their lower median), or `None` if none
+    /// has been read yet.
+    pub fn wall_clock_ms(&self) -> Option<u64> {
+        let now = self.clock.now();
+        WallClock::lower_median(self.nodes.iter().filter_map(|node| node.wall_clock(now))).map(|micros| micros / 1_000)
+    }
+
+    /// Returns the largest `max_ttl_ms` that has been configured since the proxy started.
+    pub(crate) fn max_ttl(&self) -> Duration {
+        Duration::from_millis(self.max_ttl_ms.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn node(&self, id: NodeId) -> &dyn LockNode {
+        &*self.nodes[id.index()]
+    }
+
+    pub(crate) fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    pub(crate) fn set(&self) -> &dyn LockSet {
+        &*self.set
+    }
+
+    pub(crate) fn entropy(&self) -> &dyn Entropy {
+        &*self.entropy
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    pub(crate) fn hints(&self) -> &Hints {
+        &self.hints
+    }
+
+    pub(crate) fn queues(&self) -> &WaitQueues {
+        &self.queues
+    }
+
+    pub(crate) fn stalls(&self) -> &Stalls {
+        &self.stalls
+    }
+
+    /// Has `confirmer` prepare the repairs of adopted locks.
+    pub(crate) fn repair_through(&self, confirmer: Weak<dyn Confirm>) {
+        self.confirmer.get_or_init(|| confirmer);
+    }
+
     /// Sends one request to all primaries, and returns the round. `count` creates the tally for the votes, and
     /// `operation` builds each primary's request.
-    fn submit_to_all<C: Count, O: Into<Operation>>(
+    pub(crate) fn submit_to_all<C: Count, O: Into<Operation>>(
         &self,
         count: impl FnOnce(Quorum) -> C,
         timeout: Duration,
@@ -164,7 +210,7 @@ impl Coordinator {
     }
 
     /// Returns how long a request on an adopted lock waits for its vote.
-    fn late_timeout(&self) -> Duration {
+    pub(crate) fn late_timeout(&self) -> Duration {
         self.rules.node_timeout.max(SafetyBounds::ROUND)
     }
 
@@ -173,13 +219,13 @@ impl Coordinator {
     }
 
     /// Returns how long the request's rounds wait for a vote. With WAIT, and for an adopted lock, late votes count.
-    fn vote_timeout(&self, request: &AcquireRequest) -> Duration {
+    pub(crate) fn vote_timeout(&self, request: &AcquireRequest) -> Duration {
         let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.takes_over());
         let timeout = if is_adopted { self.late_timeout() } else { self.rules.node_timeout.max(request.wait) };
         request.ttl.attempt_timeout(timeout, self.rules.drift)
     }
 
-    fn window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {
+    pub(crate) fn window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {
         ValidityWindow { started, ttl, drift: self.rules.drift }
     }
 
@@ -190,7 +236,7 @@ impl Coordinator {
 
     /// Returns the maximum lifetime of a lock record that is not renewed. A release retries its deletes on unreachable
     /// primaries for this long.
-    fn longest(&self) -> Duration {
+    pub(crate) fn longest(&self) -> Duration {
         Duration::from_millis(self.longest_ms.load(Ordering::Acquire))
     }
 
@@ -203,13 +249,13 @@ impl Coordinator {
 
     /// Returns the current quorum. An operation that has been sent to the primaries keeps the quorum that it started
     /// with.
-    fn quorum(&self) -> Quorum {
+    pub(crate) fn quorum(&self) -> Quorum {
         self.set.quorum().unwrap_or(self.rules.quorum)
     }
 
     /// Returns the primaries to which an operation with this quorum is sent: the members of the set that this proxy has
     /// configured.
-    fn nodes(&self, quorum: Quorum) -> impl Iterator<Item = (NodeId, &Arc<dyn LockNode>)> {
+    pub(crate) fn nodes(&self, quorum: Quorum) -> impl Iterator<Item = (NodeId, &Arc<dyn LockNode>)> {
         quorum.nodes().filter_map(|id| Some((id, self.nodes.get(id.index())?)))
     }
 }
@@ -233,7 +279,7 @@ pub struct Rules {
 
 impl Rules {
     /// Whether a split vote is refused after `attempts`, instead of being settled.
-    fn limits_attempts(&self) -> bool {
+    pub(crate) fn limits_attempts(&self) -> bool {
         u64::from(self.attempts) < ATTEMPTS_DEFAULT
     }
 
@@ -250,7 +296,7 @@ impl Rules {
 
     /// Returns the maximum lifetime of the record of an adopted lock. It exceeds `max_ttl`, because the application
     /// counts on its whole ttl from the moment of the reply, whereas an RLOCK client is told a shorter validity.
-    fn longest_adopted_record(&self, max_ttl: Ttl) -> Ttl {
+    pub(crate) fn longest_adopted_record(&self, max_ttl: Ttl) -> Ttl {
         let taking_ms = u64::try_from(self.bounds().adopted_reply().as_millis()).unwrap_or(u64::MAX);
         Ttl::from_millis(self.drift.life_for(max_ttl.as_millis(), taking_ms)).unwrap_or(max_ttl)
     }

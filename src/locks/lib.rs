@@ -1,11 +1,12 @@
 //! The lock engine: runs lock operations against a set of primaries.
 //!
 //! [`coordinator`] turns a request into rounds of votes, which the core's [`lock`] module counts. [`primary`] talks to
-//! one server, and [`set`] manages them all.
+//! one server, and [`set`] manages them all. [`adopted`] serves applications' own locks with the coordinator's rounds.
 //!
 //! This crate knows neither the configuration file, nor the syntax of the commands, nor a client's
 //! connection. It re-exports the crates that its interface mentions, so that it can be driven without naming them.
 
+pub mod adopted;
 pub mod clock;
 pub mod coordinator;
 pub mod entropy;

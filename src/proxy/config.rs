@@ -7,6 +7,7 @@
 //! A `Config` is always valid, and does not record where its values came from. The `check` subcommand needs that, and
 //! gets it from [`Effective`].
 
+mod current;
 mod adopt;
 mod cluster;
 mod error;
@@ -26,6 +27,7 @@ use bytes::Bytes;
 use redlock_locks::settings::PrimariesConfig;
 pub use redlock_locks::settings::{EvictionCheck, NewSet, PrimaryAddress, Quarantine, Refill, SessionConfig, Upstream};
 
+pub(crate) use self::current::CurrentLimits;
 pub use self::error::{Finding, Location, Problems, Warning};
 use self::keys::{Integer, Typed};
 pub use self::keys::{KEYS, Key, Kind, URL_VARIABLE};

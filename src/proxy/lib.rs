@@ -6,6 +6,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod admin;
+mod adoption;
 mod certificates;
 pub mod cli;
 pub mod clients;
@@ -19,6 +20,7 @@ pub mod router;
 pub mod runtime;
 pub mod server;
 pub mod session;
+mod stream;
 pub mod telemetry;
 
 pub use redlock_locks::net::{files, tls};

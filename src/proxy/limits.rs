@@ -20,6 +20,8 @@ pub const ADOPTED_WARNINGS: usize = 256;
 pub const LINK_REQUESTS: usize = 4_096;
 /// Interval at which the sampling of relayed locks starts again.
 pub const SURVEY_PERIOD: Duration = Duration::from_secs(10);
+/// Minimum interval between two log messages about accept failures.
+pub const LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the upstream must be silent before an adopted lock goes on without its shadow.
 pub const GUARD_SILENCE: Duration = Duration::from_secs(1);
 /// Guards that one connection may have in flight. Dragonfly answers a long pipeline only at its end, which looks like silence.

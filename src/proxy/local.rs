@@ -26,7 +26,6 @@ use crate::latency::Latency;
 use crate::lock::Moment;
 pub use crate::primary::health::Snapshot;
 use crate::protocol::Reply;
-use crate::relay::{UpstreamState, Upstreams};
 use crate::router::LocalRequest;
 
 /// The Redis version that the proxy reports in its own replies to `HELLO` and `INFO`.
@@ -122,7 +121,7 @@ pub struct ServerView<'a> {
     /// The state of the upstream, or `None` if no upstream is configured.
     pub upstream: Option<UpstreamState>,
     /// The upstream, if it must confirm that a client is authenticated before that client may take a lock.
-    pub authenticator: Option<&'a Upstreams>,
+    pub authenticator: Option<&'a dyn Authenticator>,
     /// Takes a snapshot of the primaries. Called only for replies that report them.
     pub primaries: &'a (dyn Fn() -> Snapshot + Sync),
 }
@@ -141,6 +140,24 @@ impl ServerView<'_> {
              it, set auth.password"
         ))
     }
+}
+
+/// Reachability of the upstream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UpstreamState {
+    /// The last attempt to connect to the upstream succeeded.
+    Up,
+    /// The upstream is reachable, but it is a replica, so it refuses writes.
+    Replica,
+    /// The last attempt to connect to the upstream failed, or there has been none yet.
+    Down,
+}
+
+/// A server that checks the clients' passwords for the proxy.
+pub trait Authenticator: Sync {
+    /// Returns why it cannot confirm that a new client is authenticated, or `None` if it can or is known to require no
+    /// password. Lock commands fail without that confirmation.
+    fn why_clients_are_unverified(&self) -> Option<String>;
 }
 
 /// An error reply: its text, including the prefix, and the kind under which it is counted.

@@ -10,11 +10,12 @@
 //! the proxy does not vouch ([`ConfiguredPassword`]), so that the upstream authenticates them.
 //!
 //! This module opens connections and runs health checks, so that it is known without an open connection whether the
-//! upstream is reachable and whether it requires a password. The traffic on a connection is handled by the session.
+//! upstream is reachable and whether it requires a password. One client's traffic is handled in `client`.
 //!
 //! If several servers are configured, the upstream is the one with the replication role of primary (`selection`). After
 //! a failover, clients of the previous upstream are disconnected so that they reconnect ([`Attachment`]).
 
+pub(crate) mod client;
 mod cluster;
 mod dial;
 mod hang;
@@ -54,6 +55,7 @@ use crate::drain::Drain;
 use crate::limits::{
     LEFTOVER_BYTES, SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
 };
+use crate::local::{Authenticator, UpstreamState};
 use crate::net::sentinel::FailureLog;
 
 /// Why ordinary commands would get `NOAUTH`.
@@ -430,18 +432,6 @@ impl Upstreams {
         self.health.accepts_unauthenticated()
     }
 
-    /// Returns why the upstream cannot confirm that a new client is authenticated, or `None` if it can or is known to
-    /// require no password. Unless the proxy checks passwords itself, lock commands fail without that confirmation.
-    pub fn why_clients_are_unverified(&self) -> Option<String> {
-        let last_error = self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner);
-        match (self.auth_requirement(), &*last_error) {
-            (AuthRequirement::NoPassword, _) | (AuthRequirement::Password | AuthRequirement::NamedUser, None) => None,
-            // A client brings the password that the health check lacks.
-            (_, Some(error)) => (!error.requires_password()).then(|| error.text()),
-            (AuthRequirement::Unknown, None) => Some("it has not answered yet".to_owned()),
-        }
-    }
-
     /// Records whether the upstream served or refused an unauthenticated connection.
     pub fn set_auth_requirement(&self, auth: AuthRequirement) {
         self.health.set_auth_requirement(auth);
@@ -601,15 +591,16 @@ impl Upstreams {
     }
 }
 
-/// Reachability of the upstream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UpstreamState {
-    /// The last attempt to connect to the upstream succeeded.
-    Up,
-    /// The upstream is reachable, but it is a replica, so it refuses writes.
-    Replica,
-    /// The last attempt to connect to the upstream failed, or there has been none yet.
-    Down,
+impl Authenticator for Upstreams {
+    fn why_clients_are_unverified(&self) -> Option<String> {
+        let last_error = self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        match (self.auth_requirement(), &*last_error) {
+            (AuthRequirement::NoPassword, _) | (AuthRequirement::Password | AuthRequirement::NamedUser, None) => None,
+            // A client brings the password that the health check lacks.
+            (_, Some(error)) => (!error.requires_password()).then(|| error.text()),
+            (AuthRequirement::Unknown, None) => Some("it has not answered yet".to_owned()),
+        }
+    }
 }
 
 /// Whether the upstream requires clients to authenticate.

@@ -123,7 +123,6 @@ impl Server {
         // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through
         // another proxy.
         renewals.spawn(Arc::clone(&coordinator).run_renewals());
-        renewals.spawn(Arc::clone(&coordinator).watch_for_stalls());
         renewals.spawn(Arc::clone(&coordinator).run_history());
         let files = watch::Sender::new(config.watched_files());
         renewals.spawn(reload_loop(files.subscribe(), renewal));
@@ -131,6 +130,7 @@ impl Server {
         let service =
             Service::new(&config, coordinator, counters, drain.clone(), server_info, primaries.max_ttl_limit(), view)
                 .with_primaries(Arc::clone(&primaries));
+        renewals.spawn(service.adoption.watch_for_stalls());
 
         let _reports = start_reports(service.for_admin(&config), &primaries, admin);
 
@@ -237,7 +237,7 @@ async fn finish(service: &Service, primaries: &Primaries, mut tasks: JoinSet<()>
     );
     let ended = timeout(grace, async {
         while tasks.join_next().await.is_some() {}
-        service.peers.leave();
+        service.adoption.leave();
         primaries.drained().await;
     });
     if ended.await.is_err() {
@@ -313,7 +313,7 @@ fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Optio
 async fn prepare(service: &Service, primaries: &Primaries, notices: &NoticeListeners, limit: Duration) -> JoinSet<()> {
     settle(primaries, notices, limit).await;
     let adoption = start_adoption(service);
-    let _ = timeout(limit, service.switches.update_all()).await;
+    let _ = timeout(limit, service.adoption.prepare()).await;
     adoption
 }
 
@@ -323,15 +323,7 @@ fn start_adoption(service: &Service) -> JoinSet<()> {
     if let Some(upstreams) = &service.upstreams {
         let clients = Arc::clone(&service.clients);
         tasks.spawn(Arc::clone(upstreams).report_hangs(move || clients.wake_all()));
-        tasks.spawn(Arc::clone(&service.peers).run());
-        tasks.spawn(Arc::clone(&service.switches).run(Arc::clone(&service.counters)));
-        let survey = Arc::clone(&service.survey);
-        tasks.spawn(async move {
-            loop {
-                tokio::time::sleep(crate::limits::SURVEY_PERIOD).await;
-                survey.begin_period();
-            }
-        });
+        service.adoption.start(&mut tasks);
     }
     tasks
 }

@@ -12,22 +12,16 @@
 //! Backpressure bounds memory: the session stops reading from a client that has too many commands in flight or does not
 //! read its replies.
 
-mod adopted;
-mod arrivals;
-mod client;
 mod closing;
 mod accept;
 mod lock_commands;
-mod mode;
+mod refresh;
 mod reply_queue;
 mod in_order;
-mod listing;
-mod objections;
 mod operators;
 mod protection;
 mod service;
 mod session_locks;
-mod upstream;
 mod users;
 
 use std::collections::VecDeque;
@@ -43,15 +37,13 @@ use tokio::time::Instant;
 use tracing::level_filters::LevelFilter;
 
 pub(crate) use self::accept::accept_loop;
-use self::adopted::Refresh;
-use self::client::{ClientStage, ClientStream, ClientTimer, earlier};
 use self::closing::Idle;
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
 use self::protection::Origin;
+use self::refresh::Refresh;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
 pub use self::service::{ServerInfo, Service};
 use self::session_locks::{HeldLocks, SessionLocks};
-use self::upstream::{Received, RelayEvent, RelayStep, SessionView, UpstreamLink, UpstreamRelay};
 use self::users::UserUpdates;
 use crate::command::table::LocalCommand;
 use crate::command::{CommandError, LockCommand, Resources};
@@ -62,8 +54,10 @@ use crate::local::{Connection, LocalAnswer};
 use crate::lock::Moment;
 use crate::net::{Peer, Socket};
 use crate::protocol::{ProtocolError, Reply, Request};
+use crate::relay::client::{Received, RelayEvent, RelayStep, SessionView, UpstreamLink, UpstreamRelay};
 use crate::router::{LocalRequest, Route};
-use crate::{local, router};
+use crate::stream::{ClientStage, ClientStream, ClientTimer, earlier};
+use crate::{local, relay, router};
 
 #[cfg(doc)]
 use crate::coordinator::Grant;
@@ -72,7 +66,7 @@ use crate::coordinator::Grant;
 /// connection, and panics if the proxy tracks that connection's protocol state incorrectly.
 #[cfg(fuzzing)]
 pub fn follow_mode(script: &[u8]) {
-    mode::model::follow(script);
+    crate::relay::client::mode::model::follow(script);
 }
 
 /// Serves a new client until its connection is closed and all its commands have completed.
@@ -145,7 +139,10 @@ impl Session {
         let local_address = socket.local_address().map(|address| address.to_string()).unwrap_or_default();
         let registration = service.clients.register_as(id, peer.to_string(), local_address, service.clock.now());
         let presence = Arc::new(ClientPresence::of(registration.handle()));
-        let arrivals = service.adopt.is_some().then(Box::default);
+        let arrivals = service.adoption.has_patterns().then(Box::default);
+        let relay = service.upstreams.clone();
+        let relay =
+            relay.map(|upstreams| UpstreamRelay::new(upstreams, &service.limits, service.adoption.interceptor()));
         let (user_updates, users) = UserUpdates::subscribe(&service.users);
         Self {
             connection: Connection::new(registration, users),
@@ -153,7 +150,7 @@ impl Session {
             origin,
             is_admitted: false,
             idle: Idle::new(service.limits.idle_timeout),
-            relay: service.upstreams.clone().map(|upstreams| UpstreamRelay::new(upstreams, &service.limits)),
+            relay,
             locks: SessionLocks::new(Arc::clone(&service.coordinator)),
             held: HeldLocks::default(),
             is_in_handshake: service.upstreams.is_none(),
@@ -231,7 +228,7 @@ impl Session {
                 () = check_wanted(&self.presence) => {}
                 () = ready(&self.client.socket, interest) => self.check_for_loss(interest),
                 () = self.locks.lock_lost() => {}
-                () = upstream::ready(self.relay.as_deref_mut(), self.service.limits.buffer_bytes) => {}
+                () = relay::client::ready(self.relay.as_deref_mut(), self.service.limits.buffer_bytes) => {}
                 () = &mut drain_begun, if !draining => {
                     draining = true;
                     self.start_drain();
@@ -344,7 +341,7 @@ impl Session {
             if !self.can_accept_request() {
                 return;
             }
-            match self.client.next_request(&self.service.request_limits(self.connection.mode())) {
+            match self.client.next_request(&self.service.limits.for_requests(self.connection.mode())) {
                 Ok(Some(request)) => self.take(request, now),
                 Ok(None) => {
                     self.client.needs_input = true;
@@ -366,8 +363,12 @@ impl Session {
 
     fn take(&mut self, request: Request, now: Moment) {
         self.connection.client().touch(now);
-        let route =
-            router::route(request, self.connection.mode(), self.connection.version(), &self.service.command_limits());
+        let route = router::route(
+            request,
+            self.connection.mode(),
+            self.connection.version(),
+            &self.service.command_limits.get(),
+        );
         self.is_in_handshake = matches!(&route, Route::Local(request) if is_handshake(request.command));
         self.dispatch(route, now);
     }
@@ -521,7 +522,7 @@ impl Session {
     fn link_for(&mut self, command: &LockCommand) -> Option<UpstreamLink> {
         use LockCommand::{Adopted, Rbreak, Rinspect, Rlocks, Switch};
         let may_ask = matches!(command, Adopted(_) | Rbreak(_) | Rinspect(_) | Rlocks(_) | Switch(_));
-        self.relay.as_mut().filter(|_| may_ask && self.service.adopt.is_some()).map(|relay| relay.link())
+        self.relay.as_mut().filter(|_| may_ask && self.service.adoption.has_patterns()).map(|relay| relay.link())
     }
 
     /// Returns the next lock command that may start.
@@ -547,7 +548,7 @@ impl Session {
             // A shadow must be gone before the lock's waiters are woken.
             relay.send_linked(&self.connection);
             if let Some(reply) = completed.adopted() {
-                relay.defer(reply.take_deferred(), &self.service, &self.connection);
+                relay.defer(reply.take_deferred(), &self.service.adoption, &self.connection);
             }
         }
 
@@ -587,19 +588,20 @@ impl Session {
     fn relay(&mut self) {
         let Some((relay, client, view)) = self.relay_parts() else { return };
         relay.send_linked(view.connection);
-        relay.send(client, view.service);
-        let received = relay.receive(client, view.service);
+        relay.send(client, &view);
+        let received = relay.receive(client, &view);
         if received == Received::Bytes {
             self.touch();
         }
         if received != Received::Nothing {
             self.take_upstream_replies();
         }
-        if received == Received::End
-            && let Some((relay, client, view)) = self.relay_parts()
-            && let Some(event) = relay.upstream_ended(client, &view)
-        {
-            self.perform(event);
+        if received == Received::End {
+            let has_or_awaits_locks = self.in_flight > 0 || self.locks.has_locks() || self.held.any();
+            let event = self.relay.as_mut().and_then(|relay| relay.upstream_ended(&self.client, has_or_awaits_locks));
+            if let Some(event) = event {
+                self.perform(event);
+            }
         }
         if let Some(relay) = &mut self.relay {
             relay.propagate_eof(&mut self.client, self.in_flight);
@@ -609,9 +611,19 @@ impl Session {
     /// Borrows three parts of the client's session separately: its relay, its client stream, and read-only references
     /// to its other state. Returns `None` if no upstream is configured.
     fn relay_parts(&mut self) -> Option<(&mut UpstreamRelay, &mut ClientStream, SessionView<'_>)> {
-        let Self { relay, client, service, connection, replies, locks, held, in_flight, .. } = self;
-        let view = SessionView { service, connection, replies, locks, held, in_flight: *in_flight };
-        relay.as_deref_mut().map(|relay| (relay, client, view))
+        let Self { relay, client, service, connection, replies, in_flight, .. } = self;
+        let relay = relay.as_deref_mut()?;
+        let view = SessionView {
+            limits: &service.limits,
+            command_limits: &service.command_limits,
+            counters: &service.counters,
+            observer: &*service.adoption,
+            connection,
+            has_replies: !replies.is_empty(),
+            unwritten_bytes: replies.unwritten_bytes(),
+            in_flight: *in_flight,
+        };
+        Some((relay, client, view))
     }
 
     /// Processes the replies received from the upstream, and performs the actions that they trigger, such as starting a
@@ -708,7 +720,7 @@ impl Session {
         while self.client.stage != ClientStage::Broken && self.replies.is_ready() {
             let now = self.service.clock.now();
             if let Some(stale) = self.replies.take_stale(now) {
-                self.refresh.start(stale, Arc::clone(&self.service));
+                self.refresh.start(stale, Arc::clone(&self.service.adoption));
                 break;
             }
             let length = self.replies.fill(now).len();
@@ -754,11 +766,11 @@ impl Session {
     /// Writes the upstream's replies to the client, once all earlier replies from the proxy itself have been written.
     fn write_relayed(&mut self) {
         let Some((relay, _, view)) = self.relay_parts() else { return };
-        if view.in_flight > 0 && relay.has_deliverable() && !relay.is_streaming() && !view.replies.is_empty() {
+        if view.in_flight > 0 && relay.has_deliverable() && !relay.is_streaming() && view.has_replies {
             // A lock command is in flight, so no upstream reply is expected: these are pushes, which need not wait.
             return self.interject();
         }
-        if view.replies.is_empty()
+        if !view.has_replies
             // The replies ahead of an oversized one may just have been written, so it can start streaming.
             && let Some(event) = relay.flush_partial_reply(&view)
         {

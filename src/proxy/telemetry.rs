@@ -252,5 +252,15 @@ impl Shared {
     }
 }
 
+/// Rate-limits a log message. Returns whether `LOG_INTERVAL` has passed since `logged`, and if so, sets that to now.
+pub(crate) fn may_log(logged: &std::sync::Mutex<Option<std::time::Instant>>) -> bool {
+    let mut logged = logged.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let is_due = logged.is_none_or(|at| at.elapsed() >= crate::limits::LOG_INTERVAL);
+    if is_due {
+        *logged = Some(std::time::Instant::now());
+    }
+    is_due
+}
+
 #[cfg(test)]
 mod tests;

@@ -4,12 +4,12 @@
 //! The first round that fails decides the attempt, and dropping the attempt withdraws all of its records. No lock is
 //! held while waiting for another, so two commands with overlapping keys cannot deadlock.
 
-pub(super) mod contest;
-pub(super) mod hints;
+pub(crate) mod contest;
+pub(crate) mod hints;
 pub(super) mod permits;
 mod recount;
 mod rivals;
-pub(super) mod round;
+pub(crate) mod round;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -43,11 +43,11 @@ use crate::primary::{Ticket, WallClock, operation};
 
 /// Settings that vary between the attempts made for one acquire request.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct AttemptOptions {
+pub(crate) struct AttemptOptions {
     /// Whether this is the request's first attempt, with no wait in a queue before it.
-    pub(super) is_first: bool,
+    pub(crate) is_first: bool,
     /// Whether a primary that refuses the lock should also report the remaining ttl of the current holder's record.
-    pub(super) wants_ttl: bool,
+    pub(crate) wants_ttl: bool,
 }
 
 /// The result of [`Coordinator::acquire`].
@@ -156,7 +156,7 @@ impl Coordinator {
     }
 
     /// Starts an attempt to acquire the request's locks: sends a `SET` of a new token for every key to every primary.
-    pub(super) fn start_attempt(self: &Arc<Self>, request: &AcquireRequest, options: AttemptOptions) -> Attempt {
+    pub(crate) fn start_attempt(self: &Arc<Self>, request: &AcquireRequest, options: AttemptOptions) -> Attempt {
         clock::read_once(|| {
             let ttl = request.ttl;
             let number = request.kind.is_fenced().then(|| self.fence_clock());
@@ -253,7 +253,7 @@ impl Coordinator {
     }
 
     /// Creates an attempt like [`new_attempt`](Self::new_attempt), but with the given token instead of a new one.
-    pub(super) fn attempt_with(
+    pub(crate) fn attempt_with(
         self: &Arc<Self>,
         token: Token,
         request: &AcquireRequest,
@@ -332,7 +332,7 @@ impl Coordinator {
 
     /// Waits for the attempt's verdict, and returns it with the key that decided it. Meanwhile sends any further
     /// requests that the attempt needs: take-overs, and retries with a higher fencing number.
-    pub(super) async fn drive<'a>(
+    pub(crate) async fn drive<'a>(
         &self,
         attempt: &'a Attempt,
         client: &ClientPresence,
@@ -436,7 +436,7 @@ impl Coordinator {
 
     /// Converts the result of a request's last attempt into that of the acquire command, and updates the statistics. If
     /// the attempt took the lock over on a quorum, also replaces the previous token on the remaining primaries.
-    pub(super) fn counted(&self, request: &AcquireRequest, mut decided: Decided, client: &ClientPresence) -> Acquired {
+    pub(crate) fn counted(&self, request: &AcquireRequest, mut decided: Decided, client: &ClientPresence) -> Acquired {
         if matches!(decided, Decided::Granted(_))
             && let Some(max_ttl) = self.exceeded_max_ttl(request)
         {
@@ -505,12 +505,12 @@ impl Decided {
 /// client, dropping the guard deletes them. This covers every exit path, including cancellation.
 pub(crate) struct Attempt {
     coordinator: Arc<Coordinator>,
-    pub(super) token: Token,
+    pub(crate) token: Token,
     /// The attempt's state for its first key. It is stored inline so that a single-key attempt needs no allocation for
     /// it.
-    pub(super) key: KeyAttempt,
+    pub(crate) key: KeyAttempt,
     more_keys: Box<[KeyAttempt]>,
-    pub(super) kept: bool,
+    pub(crate) kept: bool,
     /// Whether it has won a lock by take-over.
     has_replaced: bool,
     /// Whether this is the request's first attempt, with no wait in a queue before it.
@@ -523,8 +523,8 @@ pub(crate) struct Attempt {
 
 /// The state of an attempt for one of its keys.
 pub(crate) struct KeyAttempt {
-    pub(super) resource: Resource,
-    pub(super) round: Arc<AcquireRound>,
+    pub(crate) resource: Resource,
+    pub(crate) round: Arc<AcquireRound>,
     /// The renewal state if this is a session lock, and `None` otherwise.
     lease: Option<Arc<BoundLock>>,
 }
@@ -607,7 +607,7 @@ impl Drop for Attempt {
 
 /// One or more locks that were acquired but not yet handed to the client. Dropping it without calling
 /// [`hand_over`](Self::hand_over) deletes their records.
-pub struct Grant(pub(super) Attempt);
+pub struct Grant(pub(crate) Attempt);
 
 impl Grant {
     pub fn token(&self) -> &Token {
@@ -639,7 +639,7 @@ impl Grant {
         &self.0.key.resource
     }
 
-    pub(super) fn repairable(&self) -> Repairable {
+    pub(crate) fn repairable(&self) -> Repairable {
         let coordinator = Arc::clone(&self.0.coordinator);
         Repairable { coordinator, resource: self.resource().clone(), token: self.token().clone() }
     }
@@ -697,7 +697,7 @@ impl Grant {
     /// Like [`too_late`](Self::too_late), gives up a lock whose validity expired before the reply, and returns the
     /// error for the client. Used if the grant stands for a renewal: the error also counts `renewed_on`, the primaries
     /// that accepted the renewal, as having answered.
-    pub(super) fn too_late_on(self, renewed_on: NodeSet) -> NoQuorum {
+    pub(crate) fn too_late_on(self, renewed_on: NodeSet) -> NoQuorum {
         self.0.coordinator.counters.rlock_too_late.increment();
         let (answered, reasons) = self.0.key.round.report();
         self.0.coordinator.explain_too_late((answered.union(renewed_on), reasons))

@@ -53,7 +53,7 @@ pub struct ClientPresence {
     rejected_until: AtomicU64,
     /// When input was last read from the client, in microseconds; 0 if never.
     last_input: AtomicU64,
-    pub(super) pipeline: Pipeline,
+    pub(crate) pipeline: Pipeline,
 }
 
 /// A full receive window yields reads of at least this size.
@@ -61,15 +61,15 @@ const BULK_READ_BYTES: usize = 2_048;
 
 /// What a command on an adopted lock knows about the other commands of its connection. Times are in microseconds.
 #[derive(Debug, Default)]
-pub(super) struct Pipeline {
-    pub(super) has_backlog: AtomicBool,
+pub(crate) struct Pipeline {
+    pub(crate) has_backlog: AtomicBool,
     /// A hash of the last acquisition that failed in an outage.
-    pub(super) failed_take: AtomicU64,
+    pub(crate) failed_take: AtomicU64,
     /// When the last command to end was read, and when it ended.
-    pub(super) read_at: AtomicU64,
-    pub(super) ended_at: AtomicU64,
+    pub(crate) read_at: AtomicU64,
+    pub(crate) ended_at: AtomicU64,
     /// The time of the last read of [`BULK_READ_BYTES`].
-    pub(super) bulk_read_at: AtomicU64,
+    pub(crate) bulk_read_at: AtomicU64,
 }
 
 impl ClientPresence {
@@ -135,7 +135,7 @@ impl ClientPresence {
     ///
     /// A request may have been delayed in a stalled load balancer, with the client's EOF directly behind it. Such a
     /// request must not take over a lock that the client has since acquired through another proxy.
-    pub(super) async fn has_left_by_now(&self) -> bool {
+    pub(crate) async fn has_left_by_now(&self) -> bool {
         self.wants_check.store(true, Ordering::Relaxed);
         // A busy session may yield once itself before it gets to the check.
         for _ in 0..2 {

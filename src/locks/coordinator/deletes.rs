@@ -19,23 +19,23 @@ const LOG_TARGET: &str = "redlock_proxy::coordinator::release";
 /// Whether deleting a lock's records wakes the clients that wait for the lock. It must if those records may have made
 /// them see the lock as held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WakeWaiters {
+pub(crate) enum WakeWaiters {
     Yes,
     No,
 }
 
 /// A compare-and-delete of a lock's records.
 #[derive(Debug, Clone)]
-pub(super) struct Delete {
-    pub(super) resource: Resource,
-    pub(super) token: Token,
-    pub(super) reason: DeleteReason,
+pub(crate) struct Delete {
+    pub(crate) resource: Resource,
+    pub(crate) token: Token,
+    pub(crate) reason: DeleteReason,
     /// The ttl of the tombstones that it writes, if any.
-    pub(super) tombstone: Option<Ttl>,
+    pub(crate) tombstone: Option<Ttl>,
     /// For how long it is retried on a member that has not confirmed it.
-    pub(super) retry_for: Duration,
-    pub(super) timeout: Duration,
-    pub(super) wake: WakeWaiters,
+    pub(crate) retry_for: Duration,
+    pub(crate) timeout: Duration,
+    pub(crate) wake: WakeWaiters,
 }
 
 impl Count for ReleaseTally {
@@ -53,7 +53,7 @@ impl SingleRound<ReleaseTally> {
     }
 
     /// Returns the primaries that gave a usable reply, and the reasons why the others did not.
-    pub(super) fn report(&self) -> (NodeSet, NoVoteReasons) {
+    pub(crate) fn report(&self) -> (NodeSet, NoVoteReasons) {
         (self.with(ReleaseTally::answered), self.reasons())
     }
 }
@@ -61,7 +61,7 @@ impl SingleRound<ReleaseTally> {
 impl Coordinator {
     /// Deletes the lock's records that hold `token`, at the request of its holder or an operator. Waits for the verdict,
     /// and returns it together with each primary's vote.
-    pub(super) async fn release_round(
+    pub(crate) async fn release_round(
         &self,
         resource: &Resource,
         token: &Token,
@@ -79,7 +79,7 @@ impl Coordinator {
     }
 
     /// Returns the delete of an ordinary release.
-    pub(super) fn requested_delete(&self, resource: &Resource, token: &Token) -> Delete {
+    pub(crate) fn requested_delete(&self, resource: &Resource, token: &Token) -> Delete {
         Delete {
             resource: resource.clone(),
             token: token.clone(),
@@ -93,7 +93,7 @@ impl Coordinator {
     }
 
     /// Sends a delete to the members among `targets`, and returns the round in which `count` collects their votes.
-    pub(super) fn submit_delete<C: Count<Vote = ReleaseVote>>(
+    pub(crate) fn submit_delete<C: Count<Vote = ReleaseVote>>(
         &self,
         targets: NodeSet,
         delete: &Delete,
@@ -193,7 +193,7 @@ impl Coordinator {
     }
 
     /// Deletes the lock's record, if it holds `token`, on the primaries in `targets`. Does not wait for the replies.
-    pub(super) fn submit_releases(
+    pub(crate) fn submit_releases(
         &self,
         targets: impl Iterator<Item = NodeId>,
         (resource, token): (&Resource, &Token),

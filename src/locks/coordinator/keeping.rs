@@ -4,13 +4,13 @@
 //! lock to a connection. An extension that finds a record missing starts a `repair` or, in a grace period, a `reclaim`.
 //! `finality` keeps repairs from reviving a token that has ended, and `strays` deletes the records in their way.
 
-pub(super) mod extend;
+pub(crate) mod extend;
 mod finality;
 pub(super) mod leases;
 mod loss_log;
 mod reclaim;
 mod renewals;
-pub(super) mod repair;
+pub(crate) mod repair;
 mod resume;
 mod restart;
 mod strays;
@@ -106,7 +106,7 @@ impl Coordinator {
     }
 
     /// Ends a session lock that another client is about to delete, so that no renewal follows the delete.
-    pub(super) fn break_lease(&self, resource: &Resource, token: &Token, reason: &str) {
+    pub(crate) fn break_lease(&self, resource: &Resource, token: &Token, reason: &str) {
         if let Some(held) = self.keeping.leases.find(resource, token)
             && held.lock().lease.lose()
         {

@@ -4,6 +4,7 @@
 //! locks without waiters cost nothing extra.
 
 use std::sync::Arc;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,12 @@ use crate::lock::{NodeId, Resource, SafetyBounds};
 use crate::primary::operation::Announce;
 use crate::primary::{Notice, NoticeKind};
 
+/// A receiver of the other proxies' messages.
+pub(super) struct Inbox {
+    sender: mpsc::Sender<(u64, Bytes)>,
+    is_wanted: fn(&[u8]) -> bool,
+}
+
 impl Coordinator {
     /// Notifies other proxies that a lock has ended which one of them may still renew. After a data loss, that proxy
     /// would reclaim it.
@@ -24,12 +31,19 @@ impl Coordinator {
 
     /// Sends the other proxies a message about adoption or a restart. Each gets it once from every primary, or not at all.
     pub fn tell_proxies(&self, message: Bytes) {
-        self.publish_unnamed(NoticeKind::Adoption(message));
+        self.publish_unnamed(NoticeKind::Message(message));
     }
 
-    /// Passes such messages to `inbox`, unless it is full.
-    pub fn hear_proxies(&self, inbox: mpsc::Sender<(u64, Bytes)>) {
-        self.adoption_inbox.get_or_init(|| inbox);
+    /// Passes such messages to `inbox`, with their senders, if they are wanted and it is not full.
+    pub fn hear_proxies(&self, inbox: mpsc::Sender<(u64, Bytes)>, is_wanted: fn(&[u8]) -> bool) {
+        self.inboxes.lock().unwrap_or_else(PoisonError::into_inner).push(Inbox { sender: inbox, is_wanted });
+    }
+
+    pub(super) fn deliver_message(&self, sender: u64, message: &Bytes) {
+        let inboxes = self.inboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        for inbox in inboxes.iter().filter(|inbox| (inbox.is_wanted)(message)) {
+            let _ = inbox.sender.try_send((sender, message.clone()));
+        }
     }
 
     /// Returns how long to wait for other proxies to answer a message.
@@ -67,7 +81,7 @@ impl Coordinator {
     }
 
     pub(super) fn announce(&self, node: NodeId, notice: &Notice, payload: Bytes) {
-        let is_about_locks = !matches!(notice.kind, NoticeKind::Adoption(_));
+        let is_about_locks = !matches!(notice.kind, NoticeKind::Message(_));
         self.counters.notices_sent.add(is_about_locks.into());
         let announce = Announce { resource: notice.resource.clone(), notice: payload };
         self.nodes[node.index()].submit(announce.into(), self.rules.node_timeout);

@@ -12,9 +12,9 @@ use crate::lock::{Holder, InspectTally, InspectVote, Moment, NodeId, NodeSet, Qu
 use crate::primary::{Count, SingleRound, Voters, operation};
 
 /// Collects the primaries' records of one lock.
-pub(super) struct Records {
-    pub(super) inspect: InspectTally,
-    pub(super) asked: Moment,
+pub(crate) struct Records {
+    pub(crate) inspect: InspectTally,
+    pub(crate) asked: Moment,
     /// When each member's reply was read.
     received: [Moment; PRIMARIES],
     clock: Clock,
@@ -26,7 +26,7 @@ pub(super) struct Records {
 
 impl Records {
     /// Returns each string that a member has shown, and when.
-    pub(super) fn shown(&self, quorum: Quorum) -> impl Iterator<Item = (&Bytes, Moment)> {
+    pub(crate) fn shown(&self, quorum: Quorum) -> impl Iterator<Item = (&Bytes, Moment)> {
         quorum.nodes().filter_map(|node| match self.inspect.vote(node) {
             InspectVote::Held(Holder::Value(value), _) => Some((value, self.received[node.index()])),
             _ => None,
@@ -71,7 +71,7 @@ impl Count for ReaderLists {
 impl Coordinator {
     /// Sends a read of the lock's record to all primaries, and returns the object that collects the replies. It has its
     /// result as soon as `is_enough` returns true.
-    pub(super) fn read_records(
+    pub(crate) fn read_records(
         &self,
         resource: &Resource,
         is_enough: IsEnough,
@@ -80,7 +80,7 @@ impl Coordinator {
         self.read_records_within(resource, is_enough, voters, NodeSet::EMPTY, self.rules.node_timeout)
     }
 
-    pub(super) fn read_records_within(
+    pub(crate) fn read_records_within(
         &self,
         resource: &Resource,
         is_enough: IsEnough,

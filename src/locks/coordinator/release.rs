@@ -135,7 +135,7 @@ impl Coordinator {
     }
 
     /// Sends a release's deletes, which continue in the background, and waits for their verdict.
-    pub(super) async fn first_release_round(
+    pub(crate) async fn first_release_round(
         self: &Arc<Self>,
         resource: &Resource,
         token: &Token,

@@ -2,7 +2,7 @@
 
 mod decisions;
 pub(super) mod history;
-pub(super) mod holds;
+pub(crate) mod holds;
 pub(super) mod lock_stats;
 pub(super) mod no_quorum;
 mod owned;

@@ -9,7 +9,7 @@ use crate::limits::MEMBERS_SETTLE;
 
 /// A backoff with a time limit, for retries during a membership change, which takes a few round trips.
 #[derive(Debug, Clone)]
-pub(super) struct MembershipBackoff {
+pub(crate) struct MembershipBackoff {
     backoff: Backoff,
     began: Option<Instant>,
 }
@@ -28,7 +28,7 @@ impl MembershipBackoff {
     }
 
     /// Sleeps for the next delay. Returns false, without sleeping, once the time allowed for retries has passed.
-    pub(super) async fn pause(&mut self) -> bool {
+    pub(crate) async fn pause(&mut self) -> bool {
         let Some(wait) = self.next() else { return false };
         tokio::time::sleep(wait).await;
         true

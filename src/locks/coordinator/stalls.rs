@@ -9,14 +9,14 @@ use std::time::Duration;
 use super::{ClientPresence, Coordinator};
 use crate::lock::Moment;
 
-pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 /// A longer gap between two heartbeats is a stall.
 const LONGEST_GAP: Duration = Duration::from_millis(300);
 /// The number of punctual heartbeats after which the requests that waited have been read.
 const CATCH_UP_BEATS: u8 = 2;
 
 #[derive(Debug, Default)]
-pub(super) struct Stalls(Mutex<Heartbeats>);
+pub(crate) struct Stalls(Mutex<Heartbeats>);
 
 #[derive(Debug, Default)]
 struct Heartbeats {
@@ -34,7 +34,7 @@ struct Stall {
 }
 
 impl Stalls {
-    pub(super) fn beat(&self, now: Moment) {
+    pub(crate) fn beat(&self, now: Moment) {
         let mut beats = self.lock();
         if let Some(stall) = beats.stall.as_mut().filter(|stall| stall.ended.is_none()) {
             stall.beats_left -= 1;
@@ -46,13 +46,13 @@ impl Stalls {
     }
 
     /// Returns the earliest arrival of a request that was read at `read_at`, if a stall may have delayed it.
-    pub(super) fn arrival(&self, read_at: Moment, now: Moment) -> Option<Moment> {
+    pub(crate) fn arrival(&self, read_at: Moment, now: Moment) -> Option<Moment> {
         let stall = self.lock().latest_stall(now)?;
         stall.ended.is_none_or(|ended| read_at < ended).then(|| stall.began.min(read_at))
     }
 
     /// Returns when this process last resumed after a stall.
-    pub(super) fn resumed(&self, now: Moment) -> Option<Moment> {
+    pub(crate) fn resumed(&self, now: Moment) -> Option<Moment> {
         self.lock().latest_stall(now).map(|stall| stall.resumed)
     }
 

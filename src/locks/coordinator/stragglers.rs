@@ -53,7 +53,7 @@ impl Coordinator {
     }
 
     /// Waits for `event` for `node_timeout_ms`, or only briefly if all but stragglers have `answered`.
-    pub(super) async fn within_timeout<F: Future + Unpin>(
+    pub(crate) async fn within_timeout<F: Future + Unpin>(
         &self,
         event: &mut F,
         answered: impl Fn() -> NodeSet,
@@ -110,7 +110,7 @@ impl Coordinator {
     }
 
     /// Returns the usual round trip to the slowest member that answers in time, or that a quorum needs.
-    pub(super) fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         let quorum = self.quorum();
         let rate = |node: &dyn LockNode, time| (time >= self.rules.node_timeout || self.is_slow(node), time);
         let mut times: Vec<_> =

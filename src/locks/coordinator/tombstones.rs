@@ -21,7 +21,7 @@ use crate::primary::operation::{Tombstone, TombstoneStep, TombstoneVote};
 use crate::primary::{Count, SingleRound};
 
 /// The votes on a delete that writes a tombstone, whether or not the member has the record.
-pub(super) struct Confirmations(pub(super) ReleaseTally);
+pub(crate) struct Confirmations(pub(crate) ReleaseTally);
 
 impl Count for Confirmations {
     type Vote = ReleaseVote;
@@ -51,13 +51,13 @@ impl Count for AnyTombstone {
 
 impl Coordinator {
     /// Returns a ttl that outlasts every record of a grant. `left` is their remaining time, if it is the same for all.
-    pub(super) fn tombstone_ttl(&self, left: Option<Duration>) -> Ttl {
+    pub(crate) fn tombstone_ttl(&self, left: Option<Duration>) -> Ttl {
         let life = self.rules.bounds().outlast(left.unwrap_or(self.longest())) + TOMBSTONE_MARGIN;
         Ttl::clamped(life.as_millis().try_into().unwrap_or(u64::MAX))
     }
 
     /// Whether one of these members shows that the grant's release was proposed. It may have lost.
-    pub(super) async fn has_tombstone(&self, nodes: NodeSet, resource: &Resource, token: &Token) -> bool {
+    pub(crate) async fn has_tombstone(&self, nodes: NodeSet, resource: &Resource, token: &Token) -> bool {
         let round = SingleRound::awaiting(nodes, AnyTombstone(false), self.quorum());
         for node in nodes.iter() {
             let step = TombstoneStep::Read(round.ticket(node));
@@ -69,7 +69,7 @@ impl Coordinator {
 
     /// Completes a release in the background: sends `delete` to the members that have not `confirmed` the one of `round`,
     /// and then collects the tombstones. `take` is the round that granted the lock, if this proxy still has it.
-    pub(super) fn finish_deletes<C: Count + Borrow<ReleaseTally>>(
+    pub(crate) fn finish_deletes<C: Count + Borrow<ReleaseTally>>(
         self: &Arc<Self>,
         delete: Delete,
         round: Arc<SingleRound<C>>,

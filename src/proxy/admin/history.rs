@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 use super::state::millis;
 use crate::counters::Counters;
 use crate::limits::{EVENT_MERGE_WINDOW, HISTORY_EVENTS, HISTORY_SAMPLES};
+use crate::local::UpstreamState;
 use crate::lock::Moment;
 use crate::primary::{LastError, PrimaryState};
-use crate::relay::{UpstreamState, UpstreamStatus};
+use crate::relay::UpstreamStatus;
 use crate::session::Service;
 
 /// The recent samples and events, oldest first. Both lists are bounded.

@@ -2,10 +2,9 @@
 //!
 //! Values that are counted as events happen are in [`Counters::TABLE`](crate::counters::Counters::TABLE) instead.
 
-use super::{PROXY_VERSION, ServerView, Snapshot};
+use super::{PROXY_VERSION, ServerView, Snapshot, UpstreamState};
 use crate::counters::MetricKind;
 use crate::primary::PrimarySnapshot;
-use crate::relay::UpstreamState;
 
 /// A proxy-wide statistic for `INFO` and the metrics, which is computed from the proxy's state when it is requested.
 #[derive(Clone, Copy)]

@@ -110,7 +110,7 @@ impl Patterns {
         self.0.is_empty()
     }
 
-    fn require<'a>(&self, right: &'static str, resource: &'a Resource) -> Result<(), Denied<'a>> {
+    pub(crate) fn require<'a>(&self, right: &'static str, resource: &'a Resource) -> Result<(), Denied<'a>> {
         if self.matches(resource.as_bytes()) { Ok(()) } else { Err(Denied::Key(right, resource)) }
     }
 }

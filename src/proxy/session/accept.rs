@@ -7,7 +7,6 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
@@ -18,12 +17,10 @@ use super::closing::discard;
 use super::in_order::{InOrder, Lobby};
 use super::protection::Origin;
 use crate::config::Listen;
+use crate::limits::LOG_INTERVAL;
 use crate::limits::{ACCEPT_BACKOFF, HANDSHAKE, LINGERING_CLOSE, LINGERING_REJECTIONS, TLS_HANDSHAKE};
 use crate::net::{Listener, Peer, Socket};
 use crate::tls::{Failure, ServerTls};
-
-/// Minimum interval between two log messages about accept failures.
-pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 const REJECTION: &[u8] = b"-ERR max number of clients reached\r\n";
 

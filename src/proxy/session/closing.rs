@@ -18,7 +18,6 @@ use bytes::BytesMut;
 use tokio::io::Interest;
 use tokio::time::{Instant, timeout};
 
-use super::client::ClientStage;
 use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
 use super::{Service, Session, UpstreamRelay};
@@ -26,6 +25,7 @@ use crate::coordinator::Grant;
 use crate::limits::{DRAIN_FIRST_COMMAND, DRAIN_QUIET, LINGERING_CLOSE};
 use crate::lock::Moment;
 use crate::net::Socket;
+use crate::stream::ClientStage;
 
 /// Size of the buffer into which discarded input is read.
 const DISCARD_BYTES: usize = 4 * 1024;
@@ -85,7 +85,7 @@ impl Session {
     pub(super) async fn probe(&mut self, time: Duration) {
         let now = self.service.clock.now();
         if let Some(stale) = self.replies.take_stale(now) {
-            return self.refresh.start(stale, Arc::clone(&self.service));
+            return self.refresh.start(stale, Arc::clone(&self.service.adoption));
         }
 
         let bytes = match *self.replies.fill(now) {

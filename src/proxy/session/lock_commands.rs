@@ -13,16 +13,14 @@ use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
-use super::adopted::{AdoptedReply, guard};
+use super::operators::listing;
 use super::operators::{apply_primaries, break_lock};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
-use super::upstream::UpstreamLink;
-use super::{Service, adopted, listing, operators};
+use super::{Service, operators};
+use crate::adoption::{self, AdoptedReply, Outcome, guard};
 use crate::command::adopt::{Adopted, KeyChange};
-use crate::command::{
-    FoundLock, LockCommand, Options, Rbreak, Resources, Rextend, Rinspect, Rlock, Rmextend, Rmlock, Rmunlock, Runlock,
-};
+use crate::command::{LockCommand, Options, Rbreak, Resources, Rextend, Rlock, Rmextend, Rmlock, Rmunlock, Runlock};
 use crate::config::User;
 use crate::coordinator::{
     AcquireRequest, Acquired, ClientPresence, Coordinator, Extended, ExtendedSeveral, Extension, Grant, LockSession,
@@ -32,6 +30,7 @@ use crate::latency::{Durations, Histogram};
 use crate::local::Connection;
 use crate::lock::{Moment, Resource, Ttl, Validity, record_of};
 use crate::protocol::Reply;
+use crate::relay::client::UpstreamLink;
 
 /// A lock command that has been read and has not started.
 #[derive(Debug)]
@@ -370,15 +369,21 @@ async fn run(
                 ExtendedSeveral::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
             }
         }
-        LockCommand::Rinspect(command) => Settled::Reply(inspect(command, link.as_ref(), &service, &presence).await),
+        LockCommand::Rinspect(command) => {
+            Settled::Reply(operators::inspect(command, link.as_ref(), &service, &presence).await)
+        }
         LockCommand::Rlocks(command) => {
             Settled::Reply(listing::list(command, user, link.as_ref(), &service, &presence).await)
         }
-        LockCommand::Adoption(pattern) => Settled::Reply(adopted::report::report(pattern, user, &service).await),
-        LockCommand::Switch(change) => Settled::Reply(adopted::report::change(*change, link.as_ref(), &service).await),
+        LockCommand::Adoption(pattern) => {
+            Settled::Reply(adoption::report::report(pattern, user, &service.adoption).await)
+        }
+        LockCommand::Switch(change) => {
+            Settled::Reply(adoption::report::change(*change, link.as_ref(), &service.adoption).await)
+        }
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
         LockCommand::Rbreak(command) => {
-            Settled::Reply(match guard::check_deletion(&command.resource, link.as_ref(), &service).await {
+            Settled::Reply(match guard::check_deletion(&command.resource, link.as_ref(), &service.adoption).await {
                 Ok(()) => break_lock(command, user, coordinator, &presence).await,
                 Err(refusal) => refusal,
             })
@@ -393,38 +398,6 @@ async fn run(
     }
 }
 
-async fn inspect(
-    Rinspect { resource }: Rinspect,
-    link: Option<&UpstreamLink>,
-    service: &Service,
-    presence: &Arc<ClientPresence>,
-) -> Reply {
-    let coordinator = &service.coordinator;
-    if let Err(refusal) = guard::check_read(&resource, link, service).await {
-        return refusal;
-    }
-    if let Err(reason) = coordinator.admit_read(presence, &resource).await {
-        return no_quorum_reply(reason);
-    }
-    let waiters = coordinator.waiters(&resource);
-    let all_waiters = coordinator.all_waiters(&resource);
-    let found = Arc::clone(coordinator).inspect(resource, presence).await;
-    let primaries = found.addresses.iter().map(|(node, address)| (*node, address.as_str()));
-    let holder = found.holders.first();
-    let lock = FoundLock {
-        state: found.state,
-        mode: found.mode,
-        holders: found.count,
-        holder: holder.map(|holder| (&*holder.token, holder.remaining)),
-        session: holder.and_then(|holder| service.client_name(holder.client)),
-        waiters,
-        all_waiters,
-        inspect: &found.inspect,
-        is_incomplete: found.is_incomplete,
-    };
-    Rinspect::found(lock, primaries)
-}
-
 /// Runs a request on adopted locks, and records its duration. Whether a script acquires, extends or releases is known
 /// only once it has run.
 async fn run_adopted(
@@ -437,7 +410,11 @@ async fn run_adopted(
 ) -> Settled<LockReply> {
     // A copy costs less than the evaluation that `takes` needs.
     let alone = matches!(command, Adopted::Alone(_)).then(|| command.clone());
-    let settled = adopted::run(command, Arc::clone(&service), presence, turn, link).await;
+    let settled = match adoption::run(command, Arc::clone(&service.adoption), presence, turn, link).await {
+        Outcome::Reply(reply) => Settled::Reply(reply),
+        Outcome::Changed(reply) => Settled::Timed(LockReply::Adopted(reply)),
+    };
+
     let op_of = |(change, _): (&KeyChange, _)| match change {
         KeyChange::Take(..) => Some(LockOp::Acquire),
         KeyChange::Renew(_) | KeyChange::Overwrite(..) => Some(LockOp::Extend),
@@ -496,7 +473,7 @@ fn unreserved(error: ReserveError) -> Settled<LockReply> {
     })
 }
 
-fn no_quorum_reply(reason: NoQuorum) -> Reply {
+pub(super) fn no_quorum_reply(reason: NoQuorum) -> Reply {
     Reply::Error(Cow::Owned(reason.into_text()))
 }
 

@@ -1,26 +1,69 @@
 //! Operator commands that arrive over a client connection: RPRIMARIES APPLY and BEGIN change the members, RPRIMARIES CHECK
-//! judges a restart, and RBREAK breaks another client's lock.
+//! judges a restart, and RBREAK breaks another client's lock. RINSPECT describes a lock, and `listing` serves RLOCKS.
 //!
 //! Each function takes the client's `user`, which is `None` if no `users` are configured. The session has already
 //! checked that this user may run the command.
 
+pub(super) mod listing;
+mod objections;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::{Service, listing};
+pub(super) use self::objections::Objections;
+use super::Service;
+use super::lock_commands::no_quorum_reply;
+use crate::adoption::guard;
 use crate::command::adopt::shown;
 use crate::command::{ApplyPrimaries, HeldLock, MembersChange, Rbreak};
+use crate::command::{FoundLock, Rinspect};
 use crate::config::User;
 use crate::coordinator::{ClientPresence, Coordinator, Released};
 use crate::limits::PLAN_LISTED_LOCKS;
 use crate::primary::Applied;
 use crate::primary::health::{Cause, Obstacle};
 use crate::protocol::Reply;
+use crate::relay::client::UpstreamLink;
 use crate::telemetry::text;
 
 const NO_PRIMARIES: &str = "ERR this proxy has no primaries of its own";
 const UNFINISHED_SEARCH: &str =
     ". The search for locks timed out or failed, so some may still be held; see `redlock-proxy locks`";
+
+/// Runs RINSPECT.
+pub(super) async fn inspect(
+    Rinspect { resource }: Rinspect,
+    link: Option<&UpstreamLink>,
+    service: &Service,
+    presence: &Arc<ClientPresence>,
+) -> Reply {
+    let coordinator = &service.coordinator;
+    if let Err(refusal) = guard::check_read(&resource, link, &service.adoption).await {
+        return refusal;
+    }
+    if let Err(reason) = coordinator.admit_read(presence, &resource).await {
+        return no_quorum_reply(reason);
+    }
+
+    let waiters = coordinator.waiters(&resource);
+    let all_waiters = coordinator.all_waiters(&resource);
+    let found = Arc::clone(coordinator).inspect(resource, presence).await;
+
+    let primaries = found.addresses.iter().map(|(node, address)| (*node, address.as_str()));
+    let holder = found.holders.first();
+    let lock = FoundLock {
+        state: found.state,
+        mode: found.mode,
+        holders: found.count,
+        holder: holder.map(|holder| (&*holder.token, holder.remaining)),
+        session: holder.and_then(|holder| service.client_name(holder.client)),
+        waiters,
+        all_waiters,
+        inspect: &found.inspect,
+        is_incomplete: found.is_incomplete,
+    };
+    Rinspect::found(lock, primaries)
+}
 
 /// Runs RPRIMARIES APPLY or BEGIN, and logs any change. If there is a user, steps that change nothing are logged too.
 pub(super) async fn apply_primaries(

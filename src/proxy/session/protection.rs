@@ -10,12 +10,12 @@
 //! As in Redis, a refused client gets `DENIED` and is disconnected, and an admitted one stays so. The error answers the
 //! first request, because some libraries discard a reply that they have not asked for.
 
-use super::client::ClientStage;
 use super::{Service, Session};
 use crate::config::{Listen, UpstreamDown};
 use crate::net::Peer;
 use crate::protocol::Reply;
 use crate::relay::{AuthRequirement, Upstreams};
+use crate::stream::ClientStage;
 
 const REMOTE: &str = "DENIED redlock-proxy is running in protected mode: without a password, it serves only loopback \
     addresses and Unix sockets. Set auth.password, or auth.allow_anonymous on a trusted network";

@@ -1,39 +1,34 @@
 //! The state that all sessions share: the coordinator, the limits and the counters.
 
-use std::collections::{HashMap, HashSet};
 use std::slice;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
-use super::accept::{ConnectionPermits, LOG_INTERVAL};
-use super::adopted::{Peers, Permissions, Rehearsals, Switches, UpstreamProbe};
-use super::objections::Objections;
-use super::upstream::Unblocker;
+use super::accept::ConnectionPermits;
+use super::operators::Objections;
+use crate::adoption::Adoption;
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::clock::Clock;
 use crate::command::CommandError;
-use crate::command::adopt::{Adopt, Idiom, ScriptDigest, ScriptTexts, Survey, shown};
-use crate::command::{CommandLimits, LockCommand};
-use crate::config::{Config, Limits, Tcp, Users};
+use crate::command::LockCommand;
+use crate::config::{Config, CurrentLimits, Limits, Tcp, Users};
 use crate::coordinator::Coordinator;
 use crate::counters::Counters;
 use crate::drain::Drain;
 use crate::latency::Latency;
-use crate::limits::ADOPTED_WARNINGS;
 use crate::limits::{DRAIN_CLOSING, DRAIN_IDLE_FRACTION, UNUSUAL_TTL_MS};
 use crate::local::{ServerView, Snapshot};
 use crate::lock::Moment;
 use crate::net::Peer;
 use crate::primary::{MaxTtl, Primaries};
-use crate::protocol::{HASH_REMEDY, RequestLimits};
+use crate::relay::client::Unblocker;
 use crate::relay::{AuthRequirement, Upstreams};
-use crate::router::{ProxyPassword, SessionMode};
-use crate::telemetry::{DROPPED_LINES, text};
+use crate::router::ProxyPassword;
+use crate::telemetry::{DROPPED_LINES, may_log, text};
 
 /// A session's handle to the proxy's shared state.
 #[derive(Clone)]
@@ -52,9 +47,7 @@ pub struct Service {
     /// How long even an active client may stay connected once the drain has begun.
     pub(crate) drain_deadline: Duration,
     pub(crate) limits: Limits,
-    command_limits: CommandLimits,
-    /// The longest ttl that may be granted now.
-    max_ttl: MaxTtl,
+    pub(super) command_limits: CurrentLimits,
     pub(crate) tcp: Tcp,
     /// The upstream connections; `None` if the proxy serves only locks.
     pub(crate) upstreams: Option<Arc<Upstreams>>,
@@ -69,16 +62,8 @@ pub struct Service {
     /// Whether the configuration allows `RBREAK`, the operator command that ends another client's lock.
     pub(super) rbreak: bool,
     pub(super) log_once: Arc<LogOnce>,
-    /// The `adopt` configuration. `None` if no keys are adopted.
-    pub(super) adopt: Option<Arc<Adopt>>,
-    /// A cache of the Lua scripts that clients have sent, so that the text of an `EVALSHA` is known.
-    pub(super) scripts: Arc<ScriptTexts>,
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) adoption: Arc<Adoption>,
     pub(crate) objections: Arc<Objections>,
-    pub(crate) survey: Arc<Survey>,
-    pub(crate) switches: Arc<Switches>,
-    pub(super) rehearsals: Arc<Rehearsals>,
-    pub(super) permissions: Arc<Permissions>,
     /// The users of the current configuration. Unlike other settings, they also change for open connections.
     pub(super) users: watch::Sender<Arc<Users>>,
     server_info: ServerInfo,
@@ -117,15 +102,9 @@ impl Service {
     ) -> Arc<Self> {
         let upstreams = Upstreams::new(config, &counters).map(Arc::new);
         let drain_idle_timeout = config.shutdown_grace / DRAIN_IDLE_FRACTION;
-        let scripts = Arc::default();
-        let adopt = config.adopt.clone().unwrap_or_default();
-        let probe = UpstreamProbe::new(config.upstream.as_ref(), upstreams.clone());
-        let switches = Switches::new(&coordinator, &adopt, &max_ttl, probe);
-        let rehearsals = Rehearsals::new(&coordinator, &adopt, max_ttl.clone());
         let name = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), server_info.tcp_port);
         Arc::new(Self {
-            peers: Peers::new(&coordinator, &counters, &scripts, &switches, &rehearsals, adopt, name.clone()),
-            permissions: Arc::default(),
+            adoption: Adoption::new(config, &coordinator, &counters, &max_ttl, upstreams.clone(), name.clone()),
             objections: Objections::new(&coordinator, name),
             clock: coordinator.clock(),
             coordinator,
@@ -138,8 +117,7 @@ impl Service {
             drain_idle_timeout,
             drain_deadline: config.shutdown_grace.saturating_sub(DRAIN_CLOSING.min(drain_idle_timeout)),
             limits: config.limits,
-            command_limits: CommandLimits::new(config.limits.key_bytes, config.max_ttl, config.drift, config.max_wait),
-            max_ttl,
+            command_limits: CurrentLimits::new(config, max_ttl),
             tcp: config.tcp,
             main_upstreams: upstreams.clone(),
             upstreams,
@@ -148,12 +126,7 @@ impl Service {
             unanswered: Arc::default(),
             listing: Arc::new(Semaphore::new(1)),
             rbreak: config.rbreak,
-            survey: Arc::default(),
-            switches,
-            rehearsals,
             log_once: Arc::default(),
-            adopt: config.adopt.clone(),
-            scripts,
             users: watch::Sender::new(Arc::new(config.all_users())),
             server_info,
             primaries: Arc::new(primaries),
@@ -221,11 +194,10 @@ impl Service {
             upstreams.reconfigure(config);
         }
         self.replace_users(config.all_users());
-        let key_bytes = config.limits.key_bytes;
-        let max_wait = config.max_wait;
         Arc::new(Self {
             limits: config.limits,
-            command_limits: CommandLimits { key_bytes, max_wait, ..self.command_limits },
+            command_limits: self.command_limits.reconfigured(config),
+            adoption: self.adoption.with_limits(config.limits),
             rbreak: config.rbreak,
             server_info: ServerInfo { max_clients, ..self.server_info.clone() },
             ..self.clone()
@@ -239,15 +211,6 @@ impl Service {
         }
         self.users.send_replace(Arc::new(users));
         self.clients.wake_all();
-    }
-
-    /// Returns the current limits for the arguments of lock commands.
-    pub(super) fn command_limits(&self) -> CommandLimits {
-        CommandLimits {
-            max_ttl: self.max_ttl.ttl(),
-            configured_max_ttl: self.max_ttl.configured(),
-            ..self.command_limits
-        }
     }
 
     /// Returns references to the proxy's counters, limits and other state at `now`, from which the reply to a command
@@ -267,7 +230,7 @@ impl Service {
             clients: &self.clients,
             latency: &self.latency,
             upstream: self.upstreams.as_ref().map(|upstreams| upstreams.state()),
-            authenticator: self.authenticator(),
+            authenticator: self.authenticator().map(|upstreams| upstreams as _),
             primaries: &*self.primaries,
         }
     }
@@ -281,11 +244,6 @@ impl Service {
 pub(super) struct LogOnce {
     short_ttl: AtomicBool,
     empty_name: AtomicBool,
-    unsent_write: AtomicBool,
-    refused_write: AtomicBool,
-    overwrite: AtomicBool,
-    missing_expiry: AtomicBool,
-    missing_shadow: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
     /// When a client was last logged as rejected at the connection limit.
@@ -294,12 +252,6 @@ pub(super) struct LogOnce {
     no_permission: Mutex<Option<Instant>>,
     /// When a refusal by protected mode was last logged.
     denial: Mutex<Option<Instant>>,
-    /// When an undecided renewal was last logged.
-    undecided_renewal: Mutex<Option<Instant>>,
-    unadopted: Mutex<HashSet<&'static str>>,
-    /// The commands and scripts that the proxy has refused to run on an adopted lock, and for which it has logged a
-    /// warning. They are grouped by the advice that the warning gave.
-    refused: Mutex<HashMap<&'static str, HashSet<String>>>,
 }
 
 impl Service {
@@ -338,149 +290,9 @@ impl Service {
             tracing::warn!(user, client = client.named(), action, "NOPERM; this is logged at most once a second");
         }
     }
-
-    /// Logs the first lock that stays on the upstream because it has no expiry.
-    pub(super) fn report_missing_expiry(&self, key: &[u8]) {
-        if !self.log_once.missing_expiry.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                key = shown(key),
-                "a lock without an expiry stays on the upstream, and its pattern needs that: take it with SET … NX PX; \
-                 this is logged once"
-            );
-        }
-    }
-
-    /// Counts a command for which the upstream was unavailable, and logs the first.
-    pub(super) fn report_missing_shadow(&self, key: &[u8]) {
-        self.counters.adopted_without_shadow.increment();
-        if !self.log_once.missing_shadow.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                key = shown(key),
-                "the upstream cannot store an adopted lock's shadow, so clients that bypass the proxies are not excluded; \
-                 this is logged once"
-            );
-        }
-    }
-
-    /// Counts and logs the failure of `words`, a write such as `PUBLISH` that a lock script issued and that was to run
-    /// on the upstream after the lock had changed. `error` is the upstream's error code, or `None` if the write was
-    /// never sent.
-    pub(super) fn report_failed_write(&self, words: &[Bytes], error: Option<&[u8]>) {
-        self.counters.adopted_writes_failed.increment();
-        let (logged, what) = match error {
-            Some(_) => (&self.log_once.refused_write, "was refused: check the key's type and the user's permissions"),
-            None => (&self.log_once.unsent_write, "was not sent: check that the upstream is reachable and keeps up"),
-        };
-        if !logged.swap(true, Ordering::Relaxed) {
-            let [command, key] = [0, 1].map(|index| words.get(index).map(|word| shown(word)));
-            tracing::warn!(
-                key,
-                command,
-                error = error.map(shown),
-                "a write that follows the change of an adopted lock {what}; this is logged once"
-            );
-        }
-    }
-
-    /// Counts a renewal by Redisson's watchdog whose result is unknown, and logs it, at most once a second.
-    pub(super) fn report_undecided_renewal(&self, reason: &str) {
-        self.counters.adopted_renewals_undecided.increment();
-        if may_log(&self.log_once.undecided_renewal) {
-            tracing::warn!(
-                reason,
-                "a renewal by Redisson's watchdog is undecided: unless the next one succeeds, the lock may end without \
-                 its holder's knowledge; this is logged at most once a second"
-            );
-        }
-    }
-
-    /// Counts the replacement of an adopted lock's value by a different one, and logs the first.
-    pub(super) fn report_overwrite(&self, key: &[u8]) {
-        self.counters.adopted_overwritten.increment();
-        if !self.log_once.overwrite.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                key = shown(key),
-                "a held lock was overwritten with a different value, and may have two holders: renew with a script or \
-                 SET IFEQ, or set `adopt_overwrite: false`; this is logged once"
-            );
-        }
-    }
-
-    /// Counts and logs a command or script that the proxy refused to run on an adopted lock. The application may not
-    /// report the error: many treat any error as a lock held by another client.
-    pub(super) fn report_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
-        if let Some(remedy) = error.remedy().and_then(|remedy| self.count_refusal([key], command, error, remedy)) {
-            tracing::warn!(
-                key = shown(key),
-                error = error.to_string(),
-                client = client.map(Client::named),
-                "lock code is refused: {remedy}; this is logged once for each kind"
-            );
-        }
-    }
-
-    /// Likewise for a pending lock's code that is relayed, and that adoption would refuse.
-    pub(super) fn report_future_refusal(&self, keys: &[&[u8]], command: &str, error: &CommandError) {
-        let lacks_right = matches!(error, CommandError::NoPermission { .. });
-        let remedy = if lacks_right { Some("add the key to the user's right `lock`") } else { error.remedy() };
-        if let Some(remedy) = remedy.and_then(|remedy| self.count_refusal(keys.iter().copied(), command, error, remedy))
-        {
-            tracing::warn!(
-                key = keys.first().map(|key| shown(key)),
-                error = error.to_string(),
-                "lock code is refused after the switch: {remedy}; this is logged once for each kind"
-            );
-        }
-    }
-
-    /// Returns the remedy if the refusal is the first of its kind.
-    fn count_refusal<'a>(
-        &self,
-        keys: impl IntoIterator<Item = &'a [u8]>,
-        command: &str,
-        error: &CommandError,
-        remedy: &'static str,
-    ) -> Option<&'static str> {
-        for key in keys {
-            self.rehearsals.note(key, |refusals| refusals.note_error(error));
-        }
-
-        self.counters.adopted_refused.increment();
-        let subject = if let CommandError::AdoptedScript { script, .. } = error { script } else { command };
-        let uses_hash =
-            ScriptDigest::parse(subject.as_bytes()).is_some_and(|digest| self.scripts.uses_hash(digest, |_| true));
-        let remedy = if uses_hash { HASH_REMEDY } else { remedy };
-        let mut refused = self.log_once.refused.lock().unwrap_or_else(PoisonError::into_inner);
-        let subjects = refused.entry(remedy).or_default();
-        (subjects.len() < ADOPTED_WARNINGS && subjects.insert(subject.to_owned())).then_some(remedy)
-    }
-}
-
-/// Rate-limits a log message. Returns whether `LOG_INTERVAL` has passed since `logged`, and if so, sets that to now.
-fn may_log(logged: &Mutex<Option<Instant>>) -> bool {
-    let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_due = logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
-    if is_due {
-        *logged = Some(Instant::now());
-    }
-    is_due
 }
 
 impl LogOnce {
-    /// Logs that a client takes a lock on the single upstream server, and that the `adopt` setting would move it to the
-    /// primaries. Logged once for each locking `idiom`, such as `SET NX`.
-    pub(super) fn report_unadopted(&self, idiom: &Idiom, client: &Client) {
-        if self.unadopted.lock().unwrap_or_else(PoisonError::into_inner).insert(idiom.how) {
-            tracing::info!(
-                key = text(&idiom.key),
-                how = idiom.how,
-                client = client.named(),
-                "a lock on the upstream alone: `adopt` would move it to the primaries; this is logged once for each \
-                 kind, and `redlock-proxy adopt list` shows all"
-            );
-        }
-    }
-
     /// Warns about an acquisition that is probably a mistake: a very short ttl or an empty lock name.
     pub(super) fn note(&self, command: &LockCommand, client: &Client) {
         let (ttl, resources) = match command {
@@ -504,20 +316,5 @@ impl LogOnce {
                 "a lock with an empty name: is a variable unset? All such requests share one lock; this is logged once"
             );
         }
-    }
-}
-
-impl Service {
-    /// Returns the size limits for requests that the proxy parses itself. They are smaller if `mode` says that the
-    /// client has not authenticated.
-    pub(super) fn request_limits(&self, mode: SessionMode) -> RequestLimits {
-        let limits = &self.limits;
-        let unauthenticated = mode == SessionMode::Unauthenticated;
-        let (elements, bulk_bytes) = if unauthenticated {
-            (limits.unauthenticated_elements, limits.unauthenticated_bulk_bytes)
-        } else {
-            (limits.request_elements, limits.request_bytes)
-        };
-        RequestLimits { elements, bulk_bytes, request_bytes: limits.request_bytes, unauthenticated }
     }
 }

@@ -13,7 +13,6 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::Session;
-use super::client::ClientStage;
 use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
 use crate::command::adopt::KeyChange;
@@ -21,6 +20,7 @@ use crate::command::{Binding, LockCommand, Rlock};
 use crate::coordinator::{Coordinator, Grant, LockSession, LockSlot, Loss, ReserveError};
 use crate::lock::Moment;
 use crate::protocol::{Reply, Version};
+use crate::stream::ClientStage;
 
 /// The session locks of one client.
 pub(super) struct SessionLocks {

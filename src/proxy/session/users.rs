@@ -14,9 +14,9 @@ use std::task::Poll;
 use tokio::sync::watch;
 
 use super::Session;
-use super::client::ClientStage;
 use crate::config::{DEFAULT_USER, Users};
 use crate::router::Rights;
+use crate::stream::ClientStage;
 
 /// A session's subscription to the users of the current configuration.
 pub(super) struct UserUpdates(watch::Receiver<Arc<Users>>);
@@ -94,6 +94,9 @@ impl Session {
         self.locks.lock_session().is_none_or(|session| session.all_names(may_lock))
             && self.key_queues.keys().all(|key| is_kept(key.as_bytes()))
             && self.key_queues.queued().chain(&self.startable).all(|queued| rights.check(&queued.command).is_ok())
-            && self.relay.as_ref().is_none_or(|relay| rights.check_adopted(relay.transaction_locks()).is_ok())
+            && self
+                .relay
+                .as_ref()
+                .is_none_or(|relay| relay.queued_locks().iter().all(|name| rights.lock.require("lock", name).is_ok()))
     }
 }

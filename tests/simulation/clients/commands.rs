@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use redlock_locks::adopt::holder_in;
+use redlock_locks::adopted::Served;
 use redlock_locks::coordinator::{
-    Binding, ClientPresence, Extended, ExtendedSeveral, Extension, LockSession, Released, ReleasedSeveral, Served,
+    Binding, ClientPresence, Extended, ExtendedSeveral, Extension, LockSession, Released, ReleasedSeveral,
     Within,
 };
 use redlock_locks::lock::{Token, Ttl};

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use redlock_locks::adopt::{LockCode, LockWatch, ScriptTexts};
-use redlock_locks::coordinator::{ClientPresence, Served, Unserved};
+use redlock_locks::adopted::{Served, Unserved};
+use redlock_locks::coordinator::ClientPresence;
 use redlock_locks::lock::Ttl;
 use redlock_locks::protocol::Reply;
 use support::linearizable::{Connection, Dialect, Framing, Profile, Request, Response, Spec, Workload, shows_holder};
@@ -102,7 +103,7 @@ impl Session {
         let caller = Arc::<ClientPresence>::default();
         let presence = Arc::clone(&caller);
         let serving =
-            async move { proxy.run(Box::pin(proxy.coordinator.serve(&code, Ttl::clamped(MAX_TTL), &presence))).await };
+            async move { proxy.run(Box::pin(proxy.adopted.serve(&code, Ttl::clamped(MAX_TTL), &presence))).await };
         let leaves = self.random.percent(self.programs.impatience);
         let patience = if leaves { Duration::from_millis(self.random.between(0, 8)) } else { Duration::MAX };
         timeout(patience, tokio::spawn(canaries::in_command(0, 0, serving)))

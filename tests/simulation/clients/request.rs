@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use redlock_locks::adopt::{Adopt, ScriptTexts};
+use redlock_locks::adopted::{Served, Unserved};
 use redlock_locks::coordinator::{
-    AcquireRequest, Acquired, Binding, ClientPresence, LockSession, Resources, Served, Unserved,
+    AcquireRequest, Acquired, Binding, ClientPresence, LockSession, Resources,
 };
 use redlock_locks::lock::{LockKind, Owner, Permits, Resource, Token, Ttl, Validity};
 use redlock_locks::protocol;
@@ -46,7 +47,7 @@ impl Attempt {
         let others = with(|world| if world.setup.is_routine { world.proxies(0) } else { Vec::new() });
         let limit = others.iter().map(|it| it.max_ttl.ttl()).fold(proxy.max_ttl.ttl(), Ttl::min);
         let longest =
-            if client.kind == Kind::Adopted { proxy.coordinator.longest_adopted(limit) } else { limit.as_millis() };
+            if client.kind == Kind::Adopted { proxy.adopted.longest_adopted(limit) } else { limit.as_millis() };
         let ttl = if client.ttl == 0 { longest } else { client.ttl.min(longest) };
         Self { request: with(|world| world.asked(client, proxy.process, ttl)), client, proxy, presence, ttl, command }
     }
@@ -184,5 +185,5 @@ pub(super) fn adopt() -> Adopt {
 pub(super) async fn serve(proxy: &Proxy, client: &Arc<ClientPresence>, words: &[&[u8]]) -> Result<Served, Unserved> {
     let words: Vec<Bytes> = words.iter().copied().map(Bytes::copy_from_slice).collect();
     let code = adopt().read(&words, 64, &ScriptTexts::default()).expect("lock code");
-    Box::pin(proxy.coordinator.serve(&code, proxy.max_ttl.ttl(), client)).await
+    Box::pin(proxy.adopted.serve(&code, proxy.max_ttl.ttl(), client)).await
 }

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use redlock_locks::adopted::AdoptedLocks;
 use redlock_locks::clock::Clock;
 use redlock_locks::coordinator::{ClientPresence, Coordinator, QueueLimits, Rules, SessionRules};
 use redlock_locks::counters::Counters;
@@ -123,6 +124,7 @@ pub(crate) struct Process {
 pub(crate) struct Proxy {
     pub(crate) process: usize,
     pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) adopted: Arc<AdoptedLocks>,
     /// For requests without `WAIT`. Only a canary makes this another one.
     pub(crate) for_newcomers: Arc<Coordinator>,
     pub(crate) max_ttl: MaxTtl,
@@ -286,10 +288,11 @@ impl World {
         };
         let (coordinator, has_two) = (new_coordinator(), self.setup.canary == Some(Canary::NewcomersPassTheLine));
         let for_newcomers = if has_two { new_coordinator() } else { Arc::clone(&coordinator) };
+        let adopted = AdoptedLocks::new(&coordinator);
         let notices = NoticeListeners::start(config.clone(), &primaries, &coordinator);
         let (mut tasks, starting) = (JoinSet::new(), Arc::clone(&primaries));
         tasks.spawn(clock.host(Arc::clone(&coordinator).run_renewals()));
-        tasks.spawn(clock.host(Arc::clone(&coordinator).watch_for_stalls()));
+        tasks.spawn(clock.host(Arc::clone(&adopted).watch_for_stalls()));
         tasks.spawn(clock.host(async move {
             let settled = async {
                 starting.settled().await;
@@ -306,6 +309,7 @@ impl World {
         let proxy = Proxy {
             process,
             coordinator,
+            adopted,
             for_newcomers,
             max_ttl: primaries.max_ttl_limit(),
             machine,

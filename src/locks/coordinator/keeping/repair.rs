@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh64::xxh64;
@@ -26,6 +27,16 @@ use crate::lock::{
     Resource, SafetyBounds, Sighting, Token,
 };
 use crate::primary::{Count, SingleRound, Voters, operation};
+
+/// What a repair needs of the adopted locks, whose records must not simply be copied.
+pub(crate) trait Confirm: Send + Sync {
+    /// Returns the record that a new ballot has confirmed, or `None` if the grant of `record` may have ended.
+    fn confirm<'a>(
+        self: Arc<Self>,
+        resource: &'a Resource,
+        record: &'a AdoptedRecord,
+    ) -> BoxFuture<'a, Option<AdoptedRecord>>;
+}
 
 /// The locks that this proxy is repairing.
 #[derive(Debug, Default)]
@@ -423,7 +434,7 @@ impl Repair {
     async fn verify(&self, claimed: NodeSet) -> Option<Original> {
         let Repairable { coordinator, resource, token } = &self.lock;
         let record = if let Some(record) = AdoptedRecord::of_token(token) {
-            Box::pin(coordinator.confirm_for_repair(resource, &record)).await?.token()
+            coordinator.confirmer.get()?.upgrade()?.confirm(resource, &record).await?.token()
         } else {
             if !self.never_had_it(claimed) {
                 self.outwait_releases().await;

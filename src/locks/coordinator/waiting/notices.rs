@@ -14,7 +14,7 @@ impl NoticeReceiver for Coordinator {
         if sender == self.rules.sender {
             return self.queues.change(Queues::handle_echo);
         }
-        self.counters.notices_received.add((!matches!(kind, NoticeKind::Adoption(_))).into());
+        self.counters.notices_received.add((!matches!(kind, NoticeKind::Message(_))).into());
 
         match kind {
             NoticeKind::Queue(notice) => {
@@ -32,11 +32,7 @@ impl NoticeReceiver for Coordinator {
                 self.announce(node, &answer, answer.encode());
             }
             NoticeKind::Granted(record) => self.hints.learn_of_grant(record),
-            NoticeKind::Adoption(message) => {
-                if let Some(inbox) = self.adoption_inbox.get() {
-                    let _ = inbox.try_send((sender, message));
-                }
-            }
+            NoticeKind::Message(message) => self.deliver_message(sender, &message),
             NoticeKind::Resend(_) | NoticeKind::IsGranted(_) => {}
         }
     }

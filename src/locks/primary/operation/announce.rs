@@ -36,7 +36,7 @@ pub enum NoticeKind {
     /// The sending proxy has broken, taken over or released a lock that another proxy may be renewing.
     Broken,
     /// A message about adoption, in place of the key.
-    Adoption(Bytes),
+    Message(Bytes),
     /// The sender's `Queue` notices still hold.
     Alive(Heartbeat),
     /// Asks the proxy with this ID to repeat its `Queue` notices.
@@ -72,7 +72,7 @@ impl Notice {
             let _ = write!(payload, "{SET_MARK}{set:x}");
         }
         let _ = write!(payload, " {:0SENDER_DIGITS$x} ", self.sender);
-        if let NoticeKind::Adoption(message) = &self.kind {
+        if let NoticeKind::Message(message) = &self.kind {
             payload.extend_from_slice(message);
         }
         payload.extend_from_slice(self.resource.as_bytes());
@@ -116,9 +116,7 @@ impl Notice {
         let kind = match words.next()? {
             b"released" => NoticeKind::Released,
             b"broken" => NoticeKind::Broken,
-            b"adoption" => {
-                NoticeKind::Adoption(Bytes::copy_from_slice(payload.splitn(4, |byte| *byte == b' ').nth(3)?))
-            }
+            b"adoption" => NoticeKind::Message(Bytes::copy_from_slice(payload.splitn(4, |byte| *byte == b' ').nth(3)?)),
             other => NoticeKind::with_content(str::from_utf8(other).ok()?)?,
         };
         let digits = std::str::from_utf8(words.next()?).ok()?;
@@ -126,7 +124,7 @@ impl Notice {
             return None;
         }
         let sender = u64::from_str_radix(digits, 16).ok()?;
-        let name = if matches!(kind, NoticeKind::Adoption(_)) { &[] } else { words.next()? };
+        let name = if matches!(kind, NoticeKind::Message(_)) { &[] } else { words.next()? };
         let resource = Resource::new(name, longest).ok()?;
         Some(Self { kind, sender, resource })
     }
@@ -162,7 +160,7 @@ impl fmt::Display for NoticeKind {
             Self::Granted(record) => write!(f, "granted:{record:x}"),
             Self::Released => f.write_str("released"),
             Self::Broken => f.write_str("broken"),
-            Self::Adoption(_) => f.write_str("adoption"),
+            Self::Message(_) => f.write_str("adoption"),
         }
     }
 }

@@ -1,0 +1,47 @@
+//! Flags that the proxies keep on the primaries, and that end by themselves.
+//!
+//! A flag is a [`WatchCounter`], so refills of any version restore it. Its number is the time of its end, which makes the
+//! longest of several writes win.
+
+use std::time::Duration;
+
+use super::AdoptedLocks;
+use crate::lock::{FenceNumber, Resource, WatchCounter};
+
+/// How many labels a flag can have. They take the place of the microseconds in its number.
+pub const FLAG_LABELS: u32 = 1_000;
+
+const NO_CLOCK: &str = "NOQUORUM no primary has told the right time yet";
+
+/// A flag that is set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flag {
+    pub left: Duration,
+    /// That of the write which lasts longest.
+    pub label: u32,
+}
+
+/// Each error is the reason why the primaries have not decided.
+impl AdoptedLocks {
+    /// Keeps the flag `name` set for at least `duration`. The `label` is below [`FLAG_LABELS`].
+    pub async fn extend_flag(&self, name: &[u8], duration: Duration, label: u32) -> Result<(), String> {
+        let end = Duration::from_millis(self.coordinator.wall_clock_ms().ok_or(NO_CLOCK)?) + duration;
+        let number = u64::try_from(end.as_millis() * u128::from(FLAG_LABELS) + u128::from(label));
+        let number = number.ok().and_then(FenceNumber::new).ok_or(NO_CLOCK)?;
+
+        let name = Resource::reserved(name);
+        let raised = self.raise_counter_for(WatchCounter::Watched, &name, number, duration).await;
+        raised.map(drop).map_err(|reason| reason.to_string())
+    }
+
+    pub async fn read_flag(&self, name: &[u8]) -> Result<Option<Flag>, String> {
+        let counters = self.read_counters(&Resource::reserved(name)).await.map_err(|reason| reason.to_string())?;
+        let Some(number) = counters.unnotified(self.coordinator.quorum()) else { return Ok(None) };
+
+        let end_ms = number.value() / u64::from(FLAG_LABELS);
+        Ok(Some(Flag {
+            left: Duration::from_millis(end_ms.saturating_sub(self.coordinator.wall_clock_ms().ok_or(NO_CLOCK)?)),
+            label: (number.value() % u64::from(FLAG_LABELS)).try_into().unwrap_or_default(),
+        }))
+    }
+}

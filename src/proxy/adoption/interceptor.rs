@@ -1,0 +1,339 @@
+//! Takes one client's requests on adopted locks from the relay, and turns them into lock commands.
+//!
+//! `transaction` collects the commands between `WATCH` or `MULTI` and `EXEC`. `rehearsal` judges the requests on pending keys,
+//! which are relayed.
+
+mod rehearsal;
+mod transaction;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use self::rehearsal::{RelayedSequence, asks_for_topology};
+use self::transaction::LockTransaction;
+use super::Adoption;
+use crate::command::adopt::{Adopt, Adopted, LockCode, ScriptDigest, Touch, Watchdog, shown, touches};
+use crate::command::{CommandError, LockCommand};
+use crate::lock::{Moment, Resource};
+use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Words};
+use crate::relay::client::mode::ConnectionState;
+use crate::relay::client::{Action, ConnectionView, Intercept, Verdict};
+
+pub(super) struct Interceptor {
+    adoption: Arc<Adoption>,
+    adopt: Arc<Adopt>,
+    /// The `WATCH` and queued commands on adopted locks for the current or next transaction. `None` if it involves no
+    /// such lock.
+    transaction: Option<Box<LockTransaction>>,
+    /// `None` unless a pattern is pending.
+    sequence: Option<Box<RelayedSequence>>,
+    /// Whether the last relayed request was `MULTI`, so that the upstream's part of the transaction is empty.
+    has_relayed_only_multi: bool,
+    /// Whether the client has sent a command on an adopted lock.
+    uses_adopted: bool,
+    /// Whether the other proxies have been asked for the script of the next request.
+    has_asked_for_script: bool,
+}
+
+impl Intercept for Interceptor {
+    fn on_request(
+        &mut self,
+        head: &Head,
+        input: &mut [u8],
+        is_for_upstream: bool,
+        view: ConnectionView<'_>,
+    ) -> Verdict {
+        match self.take_transactional(head, view) {
+            Some(verdict) => verdict,
+            None if is_for_upstream => self.take_adopted(head, input, view),
+            None => Verdict::Pass,
+        }
+    }
+
+    fn on_decoded(&mut self, words: &[Bytes], arrived: Option<Moment>, view: ConnectionView<'_>) -> Action {
+        let name = words.first().map(|name| shown(name).to_ascii_lowercase()).unwrap_or_default();
+        if let Some(transaction) = self.transaction.as_mut().filter(|_| name == "exec") {
+            transaction.codes.iter_mut().for_each(|code| code.arrived = arrived);
+        }
+
+        let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
+        let watched = watched.map(|code| code.resource.clone());
+        self.take_lock_code(&name, words, arrived, view).unwrap_or_else(|error| {
+            let key = watched.as_ref().map_or(self.adopt.key_in(words), |key| key.as_bytes());
+            self.adoption.report_refused(Some(view.connection().client()), &name, key, &error);
+            Action::Refuse(error)
+        })
+    }
+
+    fn on_relayed(&mut self, head: &Head, request: &mut [u8], view: ConnectionView<'_>) {
+        if matches!((head.word(0), head.words), (b"exec" | b"quit", _) | (b"discard" | b"reset", 1)) {
+            self.transaction = None;
+        }
+        self.has_relayed_only_multi = head.word(0) == b"multi";
+
+        let idiom = self.adoption.scripts.inspect_relayed(request, head, self.adoption.limits.request_bytes);
+        let has_pending_key = !self.adopt.pending_patterns().is_empty() && self.rehearse(request, head, view);
+        if !has_pending_key {
+            self.adoption.survey_relayed(idiom, head, request, view);
+        }
+    }
+
+    fn on_reply(&mut self, reply: &[u8]) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.note_reply(reply);
+        }
+    }
+
+    /// The lock commands run only if the upstream has run the others.
+    fn on_executed(&mut self, reply: &[u8]) -> Option<Action> {
+        let transaction = self.transaction.take().filter(|transaction| transaction.has_queued())?;
+        Some(transaction.into_action(elements_of(reply, self.adoption.limits.reply_nesting)?))
+    }
+
+    fn on_discarded(&mut self) {
+        self.sequence = None;
+    }
+
+    /// Libraries must be able to load the script that releases their lock.
+    fn stands_in_for(&self, head: &Head) -> bool {
+        (head.word(0), head.word(1), head.words) == (b"script", b"load", 3)
+    }
+
+    fn has_guarded_locks(&self) -> bool {
+        self.uses_adopted
+    }
+
+    fn has_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
+    fn queued_locks(&self) -> Vec<Resource> {
+        self.transaction.iter().flat_map(|transaction| &transaction.codes).map(|code| code.resource.clone()).collect()
+    }
+}
+
+impl Interceptor {
+    pub(super) fn new(adoption: Arc<Adoption>, adopt: Arc<Adopt>) -> Self {
+        Self {
+            adoption,
+            adopt,
+            transaction: None,
+            sequence: None,
+            has_relayed_only_multi: false,
+            uses_adopted: false,
+            has_asked_for_script: false,
+        }
+    }
+
+    /// Intercepts a request that names the key of an adopted lock, or is incomplete and still might.
+    fn take_adopted(&mut self, head: &Head, input: &mut [u8], view: ConnectionView<'_>) -> Verdict {
+        let limit = self.adoption.limits.request_bytes;
+        let relays_all = self.adoption.switches.relays_all();
+        if head.word(0) == b"script" {
+            let is_hidden = |digest| !relays_all && !self.adoption.scripts.knows(digest);
+            let is_whole = prepare_script_command(input, head, is_hidden);
+            return if !is_whole && input.len() <= limit { Verdict::ReadMore } else { Verdict::Pass };
+        }
+        if asks_for_topology(head) && !relays_all {
+            return self.refuse_topology(head, view);
+        }
+
+        // Look no further than the limit, so that a refusal does not depend on how much input has arrived.
+        let inspected = input.get(..limit).unwrap_or(input);
+        let touch = if relays_all { Touch::None } else { self.touch(inspected, head, view) };
+        self.uses_adopted |= touch == Touch::Some;
+
+        match touch {
+            Touch::None if self.adopt.pending_patterns().is_empty() => return Verdict::Pass,
+            Touch::None => return self.prepare_rehearsal(input, head, view).unwrap_or(Verdict::Pass),
+            Touch::Incomplete if input.len() <= limit => return Verdict::ReadMore,
+            _ if !view.can_accept_local() => return Verdict::Wait,
+            Touch::Some | Touch::Incomplete => {}
+        }
+
+        if touch == Touch::Some
+            && head.word(0).starts_with(b"evalsha")
+            && let Some(wait) = self.fetch_script(inspected)
+        {
+            return wait;
+        }
+
+        match (view.state(), touch) {
+            // Requests after QUIT are not run.
+            (ConnectionState::Closing, _) => Verdict::ReadMore,
+            (ConnectionState::Normal | ConnectionState::Transaction, Touch::Some) => Verdict::Decode,
+            (_, Touch::Some) => Verdict::Misplaced,
+            // The proxy cannot tell whether the request names an adopted lock.
+            _ => self.refuse_unread(head, CommandError::AdoptedKeysUnseen(limit), view),
+        }
+    }
+
+    /// Keeps a cluster client from finding the nodes once locks live on the primaries, since it would lock past the proxy.
+    /// A standalone upstream would answer with an error too, so its mode need not be known.
+    fn refuse_topology(&self, head: &Head, view: ConnectionView<'_>) -> Verdict {
+        match view.state() {
+            ConnectionState::Closing => Verdict::Pass,
+            _ if !view.can_accept_local() => Verdict::Wait,
+            _ => self.refuse_unread(head, CommandError::AdoptedTopology, view),
+        }
+    }
+
+    fn refuse_unread(&self, head: &Head, error: CommandError, view: ConnectionView<'_>) -> Verdict {
+        self.adoption.report_refused(Some(view.connection().client()), &shown(head.word(0)), b"", &error);
+        Verdict::Refuse(error)
+    }
+
+    /// Lets an `EVALSHA` wait once for its script. Behind a balancer, the client may have loaded it through another proxy.
+    fn fetch_script(&mut self, request: &[u8]) -> Option<Verdict> {
+        if std::mem::take(&mut self.has_asked_for_script) {
+            return None;
+        }
+
+        let digest = self.adopt.missing_script(request, &self.adoption.scripts)?;
+        self.has_asked_for_script = true;
+        Some(Verdict::WaitFor(tokio::spawn(Arc::clone(&self.adoption.peers).fetch_script(digest))))
+    }
+
+    /// Checks whether the proxy has to answer the request at the start of `bytes`.
+    ///
+    /// Besides requests that name an adopted key, these are two of Redisson's. The `DEL` of a latch must not depend on the
+    /// upstream. Nor must a batch of renewals, even without an adopted lock: after an error Redisson skips its other
+    /// batches.
+    fn touch(&self, bytes: &[u8], head: &Head, view: ConnectionView<'_>) -> Touch {
+        let adopt = &self.adopt;
+        let is_served = |key: &[u8]| adopt.matches(key) && !self.relays(key);
+        let is_alone = || view.state() == ConnectionState::Normal && self.transaction.is_none();
+        match head.word(0) {
+            b"del" if head.words == 2 && is_alone() => {
+                return touches(bytes, head.words, |key| is_served(key) || adopt.has_latch(key));
+            }
+            name @ (b"eval" | b"evalsha") if head.words >= 6 && is_alone() => match Watchdog::is_batch(name, bytes) {
+                Some(true) => return Touch::Some,
+                Some(false) => {}
+                None => return Touch::Incomplete,
+            },
+            _ => {}
+        }
+        touches(bytes, head.words, is_served)
+    }
+
+    /// Handles a complete request, whose command is `name`.
+    fn take_lock_code(
+        &mut self,
+        name: &str,
+        words: &[Bytes],
+        arrived: Option<Moment>,
+        view: ConnectionView<'_>,
+    ) -> Result<Action, CommandError> {
+        let (adoption, adopt) = (Arc::clone(&self.adoption), Arc::clone(&self.adopt));
+        let Adoption { limits, scripts, coordinator, .. } = &*adoption;
+
+        // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
+        let authorize = |codes: &[LockCode]| view.connection().authorize(|rights| rights.check_adopted(codes));
+        let read = || {
+            let mut codes = adopt.read_all(words, limits.key_bytes, scripts)?;
+            for code in &mut codes {
+                if adopt.has_shadows {
+                    code.check_database(view.database())?;
+                }
+                code.arrived = arrived;
+                code.dequeued = Some(coordinator.clock().now());
+            }
+            authorize(&codes).map(|()| codes)
+        };
+
+        let is_relayed = view.state() == ConnectionState::Transaction;
+        let is_watching = self.transaction.as_ref().is_some_and(|transaction| transaction.watched().is_some());
+        match (name, words) {
+            ("exec", _) if is_relayed => {
+                self.sequence = None;
+                Ok(Action::Exec)
+            }
+            _ if is_relayed => read().and_then(|parts| self.transaction.get_or_insert_default().queue(parts)),
+            _ if is_watching => self.take_while_watching(name, words, adopt.key_in(words), read),
+            ("script", [_, _, text]) => Ok(Action::Reply(Reply::Bulk(scripts.load(text).to_string().into()))),
+            ("watch", _) => {
+                let mut code = adopt.read(words, limits.key_bytes, scripts)?;
+                code.arrived = arrived;
+                authorize(std::slice::from_ref(&code))?;
+                self.begin_watching(code, view)
+            }
+            ("del", [_, key]) if adopt.has_latch(key) => Ok(Action::Reply(Reply::Integer(0))),
+            _ => match adopt.read_renewals(words, limits.key_bytes, scripts).transpose()? {
+                Some(mut renewals) => {
+                    renewals.adopted.iter_mut().for_each(|code| code.arrived = arrived);
+                    Ok(run(Adopted::Renewals(renewals)))
+                }
+                None => read().map(run_standalone),
+            },
+        }
+    }
+}
+
+/// Prepares the `SCRIPT` command at the start of `bytes` for forwarding. Returns `false` if it is incomplete: all of it
+/// is needed, so that a script in it can be cached.
+///
+/// In `SCRIPT EXISTS`, each digest whose script the proxy has not cached is overwritten with one that no server knows,
+/// so that the client loads the script again. Otherwise the upstream would report it as loaded, and the proxy, which
+/// needs its text, would return `NOSCRIPT` inside a transaction, where a library cannot recover.
+fn prepare_script_command(bytes: &mut [u8], head: &Head, is_hidden: impl Fn(ScriptDigest) -> bool) -> bool {
+    let Some(words) = words_in(bytes) else { return false };
+    if head.word(1) == b"exists" {
+        hide_digests(bytes, words.len(), is_hidden);
+    }
+    true
+}
+
+/// Overwrites digests among a request's first `count` words with one that no server knows.
+fn hide_digests(bytes: &mut [u8], count: usize, is_hidden: impl Fn(ScriptDigest) -> bool) {
+    let mut words = Words::of(bytes);
+    let mut hidden = Vec::new();
+    for _ in 0..count {
+        if let NextWord::Word(std::borrow::Cow::Borrowed(word)) = words.next(usize::MAX)
+            && ScriptDigest::parse(word).is_some_and(&is_hidden)
+        {
+            let begin = word.as_ptr().addr() - bytes.as_ptr().addr();
+            hidden.push(begin..begin + word.len());
+        }
+    }
+    for digest in &hidden {
+        bytes.get_mut(digest.clone()).unwrap_or_default().fill(b'0');
+    }
+}
+
+/// Splits an encoded RESP array into its encoded elements. Returns `None` if `reply` is not an array, is malformed, or
+/// is nested deeper than `nesting`.
+pub(super) fn elements_of(reply: &[u8], nesting: usize) -> Option<Vec<Bytes>> {
+    let [b'*', b'0'..=b'9', ..] = reply else { return None };
+    let mut rest = Bytes::copy_from_slice(reply.splitn(2, |byte| *byte == b'\n').nth(1)?);
+    let mut scanner = ReplyScanner::new(nesting);
+    let mut elements = Vec::new();
+    while !rest.is_empty() {
+        let length = scanner.scan(&rest).ok()?.consumed;
+        elements.push(rest.split_to(length));
+    }
+    Some(elements)
+}
+
+/// Returns the words of the request at the start of `input`, if all have arrived.
+fn words_in(input: &[u8]) -> Option<Vec<Bytes>> {
+    let mut request = Words::of(input);
+    let mut words = Vec::new();
+    loop {
+        match request.next(usize::MAX) {
+            NextWord::Word(word) => words.push(word),
+            NextWord::End => return Some(words.into_iter().map(|word| word.into_owned().into()).collect()),
+            NextWord::Long | NextWord::Incomplete => return None,
+        }
+    }
+}
+
+fn run(command: Adopted) -> Action {
+    Action::Run(LockCommand::Adopted(Box::new(command)))
+}
+
+/// Runs one lock command outside a transaction. `parts` has one entry per lock that the command names (a `DEL` may name several).
+fn run_standalone(parts: Vec<LockCode>) -> Action {
+    run(<[LockCode; 1]>::try_from(parts).map_or_else(Adopted::Several, |[code]| Adopted::Alone(code)))
+}

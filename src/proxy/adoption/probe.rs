@@ -1,0 +1,146 @@
+//! What the proxy reads on the upstream about itself and about a pattern, over connections of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::guard::lifetime;
+use crate::command::adopt::{Adopt, Guard, ScriptDigest};
+use crate::config::Upstream;
+use crate::limits::{LISTED_LOCKS_BYTES, SWITCH_READ_TIME};
+use crate::net::Conversation;
+use crate::protocol::Answer;
+use crate::relay::{ConnectOptions, Line, Upstreams};
+
+pub(super) struct UpstreamProbe {
+    upstreams: Option<Arc<Upstreams>>,
+    /// A digest of the configured addresses or service.
+    name: String,
+    /// A shorter one that includes the configured database.
+    tag: String,
+}
+
+/// What tells one application's upstream from another's.
+#[derive(Clone)]
+pub(super) struct UpstreamIdentity {
+    name: String,
+    /// A master shares it with its replicas, and with no other server. Reading it may need a password.
+    replication_id: Option<String>,
+    /// That of a client which selects none.
+    database: u32,
+}
+
+impl UpstreamIdentity {
+    pub(super) fn encode(&self) -> String {
+        format!("{} {} {}", self.name, self.database, self.replication_id.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn parse(content: &[u8]) -> Option<Self> {
+        let mut fields = str::from_utf8(content).ok()?.splitn(3, ' ');
+        Some(Self {
+            name: fields.next()?.to_owned(),
+            database: fields.next()?.parse().ok()?,
+            replication_id: fields.next().filter(|id| !id.is_empty()).map(str::to_owned),
+        })
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> Option<bool> {
+        if self.database != other.database {
+            return Some(false);
+        }
+        Some(self.replication_id.as_ref()? == other.replication_id.as_ref()?)
+    }
+
+    pub(super) fn appears_same(&self, other: &Self) -> bool {
+        self.is_same(other).unwrap_or(self.name == other.name)
+    }
+}
+
+impl UpstreamProbe {
+    pub(super) fn new(upstream: Option<&Upstream>, upstreams: Option<Arc<Upstreams>>) -> Self {
+        let endpoints = upstream.into_iter().flat_map(Upstream::endpoints);
+        let mut parts: Vec<String> = endpoints.map(|server| server.address.to_string()).collect();
+        parts.sort();
+        if let Some(Upstream::Service(service)) = upstream {
+            parts.push(service.name.clone());
+        }
+        let name = ScriptDigest::of(parts.join(" ").as_bytes()).to_string();
+
+        let database = match upstream {
+            Some(Upstream::Service(service)) => service.database,
+            _ => upstream.into_iter().flat_map(Upstream::endpoints).next().map_or(0, |server| server.database),
+        };
+        let tag = format!("{:.16}", ScriptDigest::of(format!("{name} {database}").as_bytes()).to_string());
+        Self { upstreams, name, tag }
+    }
+
+    /// Returns 16 hex digits that are the same for proxies with the same `upstream`.
+    pub(super) fn tag(&self) -> &str {
+        &self.tag
+    }
+
+    /// Scans all databases, and returns how long the locks of `pattern` may last, if there are any. The outer `None` means
+    /// that the scan was not completed.
+    pub(super) async fn longest_lock(&self, pattern: &[u8], adopt: &Adopt) -> Option<Option<Duration>> {
+        let mut server = self.connect().await?;
+        let mut longest = None;
+        for database in 0_u32.. {
+            // A server without `SELECT` has one database.
+            match server.ask(&[b"SELECT", database.to_string().as_bytes()]).await.ok()? {
+                Answer::Error(error) if error.starts_with(b"ERR") && database > 0 => break,
+                Answer::Error(error) if !error.starts_with(b"ERR") => return None,
+                _ => longest = longest.max(scan(&mut server, pattern, adopt).await?),
+            }
+        }
+        Some(longest)
+    }
+
+    pub(super) async fn identity(&self) -> UpstreamIdentity {
+        let info = async { self.connect().await?.ask(&[b"INFO", b"replication"]).await.ok() };
+        let info = timeout(SWITCH_READ_TIME, info).await.ok().flatten();
+        UpstreamIdentity {
+            name: self.name.clone(),
+            replication_id: info.and_then(|it| field_of(&it, "master_replid:")),
+            database: self.upstreams.as_ref().map_or(0, |upstreams| upstreams.default_database()),
+        }
+    }
+
+    async fn connect(&self) -> Option<Conversation<Line>> {
+        let upstreams = Arc::clone(self.upstreams.as_ref().filter(|upstreams| !upstreams.is_hung())?);
+        let opened = upstreams.open(ConnectOptions::default()).await.ok()?;
+        Some(Conversation::new(opened.line, LISTED_LOCKS_BYTES, 2))
+    }
+}
+
+/// Like [`UpstreamProbe::longest_lock`], for the selected database.
+async fn scan(server: &mut Conversation<Line>, pattern: &[u8], adopt: &Adopt) -> Option<Option<Duration>> {
+    let mut longest = None;
+    let mut cursor = Bytes::from("0");
+    loop {
+        let page = server.ask(&[b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", b"1000"]).await.ok()?;
+        let Answer::Array(page) = page else { return None };
+        let [Answer::Bulk(next), Answer::Array(keys)] = &page[..] else { return None };
+
+        for key in keys {
+            let Answer::Bulk(key) = key else { return None };
+            let request = Guard::default().with_text(key);
+            match server.ask(&request.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await.ok()? {
+                Answer::Integer(left_ms) if adopt.matches(key) => longest = longest.max(Some(lifetime(left_ms))),
+                Answer::Error(_) => return None,
+                _ => {}
+            }
+        }
+
+        if next == "0" {
+            return Some(longest);
+        }
+        cursor = next.clone();
+    }
+}
+
+fn field_of(info: &Answer, label: &str) -> Option<String> {
+    let Answer::Bulk(info) = info else { return None };
+    String::from_utf8_lossy(info).lines().find_map(|line| line.strip_prefix(label)).map(str::to_owned)
+}

@@ -1,0 +1,253 @@
+//! Runs lock code on adopted keys, and builds the reply that a single server would send.
+
+use std::fmt::Display;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{OptionFuture, join_all};
+use tokio::sync::oneshot;
+
+use super::{Adoption, placing, watchdog};
+use crate::command::CommandError;
+use crate::command::adopt::{Adopted, CountChange, DeferredWrite, ExecElement, KeyChange, LockCode, shown};
+use crate::coordinator::{ClientPresence, Grant, NoQuorum};
+use crate::lock::Moment;
+use crate::protocol::Reply;
+use crate::relay::client::UpstreamLink;
+use redlock_locks::adopted::{AdoptedLock, Served, Unserved};
+
+/// The result of a request.
+pub(crate) enum Outcome {
+    Reply(Reply),
+    /// It has changed a lock, so its reply depends on when it is written.
+    Changed(Box<AdoptedReply>),
+}
+
+/// The outcome of a command or transaction on adopted locks.
+#[derive(Debug)]
+pub(crate) struct AdoptedReply {
+    /// The outcome of the request for each of the locks that it names: the replies, and the change made to that lock.
+    outcomes: Vec<KeyOutcome>,
+    shape: ReplyShape,
+}
+
+/// How the reply to a request on one or more locks is assembled from the per-lock replies: as the reply to a single
+/// command, or as the array that `EXEC` returns.
+#[derive(Debug)]
+enum ReplyShape {
+    Command(ExecElement),
+    Exec(Vec<ExecElement>),
+}
+
+/// The outcome of a request's commands on one adopted lock: their replies, and the change that they made.
+#[derive(Debug)]
+pub(super) struct KeyOutcome {
+    /// One reply for each of the request's commands on this lock, or a single error reply that stands for all of them.
+    pub(super) replies: Result<Vec<Reply>, Reply>,
+    pub(super) change: KeyChange,
+    /// Whether the client may resend the request although the change has been made.
+    pub(super) is_repeatable: bool,
+    lock: Option<AdoptedLock>,
+    deferred: Vec<DeferredWrite>,
+}
+
+impl KeyOutcome {
+    /// The outcome of code that has not changed the lock on the primaries.
+    pub(super) fn unchanged(replies: Result<Vec<Reply>, Reply>) -> Self {
+        Self { replies, change: KeyChange::Nothing, is_repeatable: true, lock: None, deferred: Vec::new() }
+    }
+
+    /// Keeps the whole ttl of a lock that was taken or renewed, until its reply can be written.
+    async fn keep_until(&mut self, turn: impl Future, adoption: &Adoption) {
+        let Some(lock) = self.lock.take() else { return };
+        match adoption.locks.prolong_until(lock, turn).await {
+            Ok(lock) => self.lock = lock,
+            Err(reason) => self.replies = Err(failure(reason, self.is_repeatable)),
+        }
+    }
+}
+
+impl AdoptedReply {
+    /// Returns the reply to send at `now`. Returns `None` if that is too late: a lock that the request acquired or
+    /// extended no longer has the full ttl left that the client asked for.
+    pub(crate) fn reply(&self, now: Moment) -> Option<Reply> {
+        self.is_whole(now).then(|| self.written())
+    }
+
+    pub(crate) fn is_whole(&self, now: Moment) -> bool {
+        self.outcomes.iter().flat_map(|outcome| &outcome.lock).all(|lock| lock.is_whole(now))
+    }
+
+    /// Builds the reply for a request whose locks no longer have the requested ttl left by the time that the reply can
+    /// be written. Gives up the locks that were acquired or extended, and returns errors for them. A
+    /// transaction's other results are still returned.
+    pub(crate) fn too_late(mut self) -> Reply {
+        for outcome in &mut self.outcomes {
+            if let Some(lock) = outcome.lock.take() {
+                outcome.replies = Err(failure(lock.too_late(), outcome.is_repeatable));
+            }
+        }
+        self.written()
+    }
+
+    fn written(&self) -> Reply {
+        let mut replies: Vec<_> =
+            self.outcomes.iter().map(|outcome| outcome.replies.as_deref().map(<[Reply]>::iter)).collect();
+        let mut next = |lock: usize| match replies.get_mut(lock) {
+            Some(Err(failure)) => failure.clone(),
+            // WATCH runs no command.
+            Some(Ok(replies)) => replies.next().cloned().unwrap_or(Reply::OK),
+            None => Reply::Null,
+        };
+        let mut element = |element: &ExecElement| match element {
+            ExecElement::Lock(lock) => next(*lock),
+            ExecElement::Sum(locks) => locks.iter().map(|lock| next(*lock)).fold(Reply::Integer(0), add),
+            ExecElement::Upstream(reply) => Reply::Relayed(reply.clone()),
+        };
+        match &self.shape {
+            ReplyShape::Command(only) => element(only),
+            // If nothing was executed, EXEC itself fails, because client libraries treat any array as success.
+            ReplyShape::Exec(elements)
+                if self.outcomes.iter().all(|outcome| outcome.replies.is_err())
+                    && !elements.iter().any(|element| matches!(element, ExecElement::Upstream(_))) =>
+            {
+                element(&ExecElement::Lock(0))
+            }
+            ReplyShape::Exec(elements) => Reply::Array(elements.iter().map(element).collect()),
+        }
+    }
+
+    /// Returns the change that the request made to each lock, with the requested ttl if the lock was acquired or
+    /// extended.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = (&KeyChange, Option<Duration>)> {
+        self.outcomes.iter().map(|outcome| (&outcome.change, outcome.lock.as_ref().map(AdoptedLock::asked)))
+    }
+
+    /// Gives the locks their whole ttl again.
+    pub(crate) async fn prolong(&mut self, adoption: &Adoption) {
+        join_all(self.outcomes.iter_mut().map(|outcome| outcome.keep_until(ready(()), adoption))).await;
+    }
+
+    pub(crate) fn take_deferred(&mut self) -> Vec<DeferredWrite> {
+        self.outcomes.iter_mut().flat_map(|outcome| outcome.deferred.drain(..)).collect()
+    }
+
+    pub(crate) fn into_grants(self) -> Vec<Grant> {
+        self.outcomes.into_iter().filter_map(|outcome| outcome.lock).map(AdoptedLock::into_grant).collect()
+    }
+}
+
+/// Adds two integer replies. If either is an error, returns the first error instead.
+fn add(sum: Reply, next: Reply) -> Reply {
+    match (sum, next) {
+        (Reply::Integer(sum), Reply::Integer(next)) => Reply::Integer(sum + next),
+        (Reply::Integer(_), error) | (error, _) => error,
+    }
+}
+
+/// Builds the error reply for a command that was not served. Client libraries resend it after `TRYAGAIN`, and report
+/// `NOQUORUM` to the application.
+pub(super) fn failure(reason: impl Display, may_be_resent: bool) -> Reply {
+    let reason = reason.to_string();
+    let text = if may_be_resent {
+        format!("TRYAGAIN {reason}")
+    } else {
+        format!("NOQUORUM {}", reason.trim_start_matches("NOQUORUM "))
+    };
+    Reply::Error(text.into())
+}
+
+/// Runs a command or transaction on adopted locks against the primaries, and returns its outcome. Its locks are
+/// processed concurrently, and kept for their whole ttl until the reply's `turn`.
+pub(crate) async fn run(
+    command: Adopted,
+    adoption: Arc<Adoption>,
+    presence: Arc<ClientPresence>,
+    turn: Option<oneshot::Receiver<()>>,
+    link: Option<UpstreamLink>,
+) -> Outcome {
+    let (shape, codes) = match command {
+        Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
+        Adopted::Several(codes) => (ReplyShape::Command(ExecElement::Sum((0..codes.len()).collect())), codes),
+        Adopted::Transaction(codes, elements) => (ReplyShape::Exec(elements), codes),
+        Adopted::Renewals(renewals) => {
+            return Outcome::Reply(Box::pin(watchdog::renew(renewals, link, adoption)).await);
+        }
+    };
+    let mut outcomes = join_all(codes.iter().map(|code| serve(code, link.as_ref(), &adoption, &presence))).await;
+    if turn.is_some() || outcomes.len() > 1 {
+        let turn = OptionFuture::from(turn).shared();
+        join_all(outcomes.iter_mut().map(|outcome| outcome.keep_until(turn.clone(), &adoption))).await;
+    }
+    let reply = AdoptedReply { outcomes, shape };
+    if reply.outcomes.iter().all(|outcome| outcome.change == KeyChange::Nothing && outcome.deferred.is_empty()) {
+        return Outcome::Reply(reply.written());
+    }
+    Outcome::Changed(Box::new(reply))
+}
+
+pub(super) async fn serve(
+    code: &LockCode,
+    link: Option<&UpstreamLink>,
+    adoption: &Adoption,
+    presence: &Arc<ClientPresence>,
+) -> KeyOutcome {
+    let has_shadows = adoption.adopt.as_ref().is_some_and(|adopt| adopt.has_shadows);
+    if let Some(link) = link.filter(|_| has_shadows) {
+        return placing::serve(code, link, adoption, presence).await;
+    }
+
+    // A lock without an expiry can live only on the upstream.
+    let restricted = code.takes_without_expiry(adoption.coordinator.wall_clock_ms()).then(|| code.without_beginning());
+    let max_ttl = adoption.max_ttl.ttl();
+    let served = adoption.locks.serve(restricted.as_ref().unwrap_or(code), max_ttl, presence).await;
+    on_primaries(code, served, adoption).unwrap_or_else(|| {
+        let error = CommandError::AdoptedNoExpiry(shown(code.resource.as_bytes()));
+        adoption.report_refused(None, code.name, code.resource.as_bytes(), &error);
+        KeyOutcome::unchanged(Err(error.into()))
+    })
+}
+
+/// Counts the result of `code` on the primaries, and returns its outcome. Returns `None` if it has found the lock free, and
+/// may not take it there.
+pub(super) fn on_primaries(
+    code: &LockCode,
+    served: Result<Served, Unserved>,
+    adoption: &Adoption,
+) -> Option<KeyOutcome> {
+    let counters = &adoption.counters;
+    let no_quorum = |reason: NoQuorum, may_be_resent| {
+        counters.adopted_noquorum.increment();
+        failure(reason, may_be_resent)
+    };
+    let reply = match served {
+        Ok(Served { evaluated, lock, .. }) => {
+            counters.adopted_commands.increment();
+            if evaluated.replaces_holder {
+                adoption.report_overwrite(code.resource.as_bytes());
+            }
+            return Some(KeyOutcome {
+                replies: Ok(evaluated.replies),
+                change: evaluated.change,
+                is_repeatable: evaluated.count_change != Some(CountChange::Unlatched),
+                lock,
+                deferred: evaluated.deferred,
+            });
+        }
+        Err(Unserved::Free) => return None,
+        Err(Unserved::Aborted) => {
+            counters.adopted_commands.increment();
+            Reply::NullArray
+        }
+        Err(Unserved::Refused(error)) => {
+            adoption.report_refused(None, code.name, code.resource.as_bytes(), &error);
+            error.into()
+        }
+        Err(Unserved::NoQuorum(reason) | Unserved::NotRun(reason)) => no_quorum(reason, code.may_be_resent()),
+        Err(Unserved::Unrepeatable(reason)) => no_quorum(reason, false),
+        Err(Unserved::Later(reason)) => failure(reason, code.may_be_resent()),
+    };
+    Some(KeyOutcome::unchanged(Err(reply)))
+}

@@ -1,0 +1,329 @@
+//! Decides for each pattern where new locks begin.
+//!
+//! A holder's commands must all reach its lock, so no lock begins on the primaries while another proxy still relays its
+//! pattern. That follows from the proxies' messages, which may be lost. Shadows exclude a proxy that has been missed, as they do
+//! a client that bypasses the proxies.
+//!
+//! The primaries store two facts about a pattern: its *switch*, which `adopt switch` sets, and a flag that it is *in use*, which
+//! the proxies extend while they begin its locks there.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::claims::Claim;
+use super::marks::Mark;
+use super::probe::UpstreamProbe;
+use crate::command::adopt::{Adopt, shown};
+use crate::command::{CommandError, glob};
+use crate::counters::Counters;
+use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SWITCH_READ_TIME};
+use crate::primary::MaxTtl;
+use redlock_locks::adopted::AdoptedLocks;
+
+/// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    /// Requests are relayed.
+    Relayed,
+    /// A lock is served where it lives, and new ones begin on the upstream.
+    Upstream,
+    /// New locks are to begin on the primaries, once those on the upstream have been marked.
+    Undecided,
+    /// New locks begin on the primaries.
+    Primaries,
+    /// A proxy without shadows has the pattern pending, and would take a shadow for a lock.
+    Conflict,
+}
+
+/// What the other proxies of the same upstream do with a pattern.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each may be true of another proxy")]
+pub(super) struct Company {
+    pub(super) relays: bool,
+    /// Like `relays`, for a proxy that does not name its upstream. It delays a pattern's adoption, but does not undo it.
+    pub(super) may_relay: bool,
+    pub(super) adopts: bool,
+    pub(super) adopts_without_shadows: bool,
+    pub(super) is_pending_without_shadows: bool,
+}
+
+pub(super) struct Switches {
+    locks: Arc<AdoptedLocks>,
+    adopt: Arc<Adopt>,
+    max_ttl: MaxTtl,
+    patterns: Vec<Pattern>,
+    pub(super) upstream: UpstreamProbe,
+    /// When the other proxies have had the time to answer this one's first call.
+    met_by: OnceLock<Instant>,
+    company_changed: Notify,
+}
+
+pub(super) struct Pattern {
+    pub(super) text: Bytes,
+    is_pending: bool,
+    max_ttl: MaxTtl,
+    facts: Mutex<Facts>,
+    updating: tokio::sync::Mutex<()>,
+    pub(super) mark: Mark,
+    pub(super) claim: Arc<Claim>,
+}
+
+#[derive(Default)]
+struct Facts {
+    company: Company,
+    is_switched: bool,
+    /// Whether a lock may be on the primaries. It stays set, since such a lock may be renewed for ever.
+    is_served: bool,
+    coverage: Coverage,
+    /// Whether a scan for the upstream's locks has been completed, or is running in the background.
+    is_scanned: bool,
+    /// When a lock was last renewed on the primaries while none could begin there.
+    renewed_at: Option<Instant>,
+}
+
+/// Whether the pattern's mark covers the locks that were taken before its adoption.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Coverage {
+    #[default]
+    Unknown,
+    /// Another proxy has relayed the pattern, so a scan may miss its last commands.
+    Outdated,
+    Complete,
+}
+
+impl Pattern {
+    fn facts(&self) -> MutexGuard<'_, Facts> {
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        let Facts { company, is_switched, is_served, coverage, .. } = *self.facts();
+        if company.is_pending_without_shadows && is_switched {
+            return Stage::Conflict;
+        }
+
+        // Such a proxy would not see a lock on the upstream.
+        if company.adopts_without_shadows {
+            return Stage::Primaries;
+        }
+
+        match (self.is_pending, coverage) {
+            (true, _) if is_switched => Stage::Primaries,
+            (true, _) if is_served => Stage::Upstream,
+            (true, _) => Stage::Relayed,
+            (false, _) if company.relays => Stage::Upstream,
+            (false, Coverage::Complete) => Stage::Primaries,
+            (false, _) if company.may_relay => Stage::Upstream,
+            (false, Coverage::Unknown | Coverage::Outdated) => Stage::Undecided,
+        }
+    }
+
+    pub(super) fn company(&self) -> Company {
+        self.facts().company
+    }
+
+    pub(super) fn note_renewal(&self) {
+        self.facts().renewed_at = Some(Instant::now());
+    }
+
+    /// Whether a lock may still be on the primaries, although none begins there.
+    pub(super) fn has_recent_renewal(&self) -> bool {
+        let max_ttl = Duration::from_millis(self.max_ttl.ttl().as_millis());
+        self.facts().renewed_at.is_some_and(|at| at.elapsed() < max_ttl + 2 * PEER_INTERVAL)
+    }
+}
+
+impl Switches {
+    pub(super) fn new(
+        locks: &Arc<AdoptedLocks>,
+        adopt: &Arc<Adopt>,
+        max_ttl: &MaxTtl,
+        upstream: UpstreamProbe,
+    ) -> Arc<Self> {
+        let pattern = |text: &Bytes| Pattern {
+            text: text.clone(),
+            is_pending: adopt.pending_patterns().contains(text),
+            max_ttl: max_ttl.clone(),
+            facts: Mutex::default(),
+            updating: tokio::sync::Mutex::default(),
+            mark: Mark::new(locks, text),
+            claim: Claim::new(locks, text, max_ttl.clone()),
+        };
+        Arc::new(Self {
+            locks: Arc::clone(locks),
+            adopt: Arc::clone(adopt),
+            max_ttl: max_ttl.clone(),
+            patterns: adopt.patterns().iter().chain(adopt.pending_patterns()).map(pattern).collect(),
+            upstream,
+            met_by: OnceLock::new(),
+            company_changed: Notify::new(),
+        })
+    }
+
+    pub(super) fn patterns(&self) -> &[Pattern] {
+        &self.patterns
+    }
+
+    pub(super) fn find(&self, text: &[u8]) -> Option<&Pattern> {
+        self.patterns.iter().find(|pattern| pattern.text == text)
+    }
+
+    /// Returns the patterns that match `key`.
+    pub(super) fn of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Pattern> {
+        self.patterns.iter().filter(|pattern| glob::matches_key(&pattern.text, key))
+    }
+
+    pub(super) fn stage_of(&self, key: &[u8]) -> Stage {
+        self.of(key).map(Pattern::stage).max().unwrap_or(Stage::Relayed)
+    }
+
+    /// Whether the commands on `key`, which matches a pattern, are relayed.
+    pub(super) fn relays(&self, key: &[u8]) -> bool {
+        !self.adopt.pending_patterns().is_empty() && self.stage_of(key) == Stage::Relayed
+    }
+
+    pub(super) fn relays_all(&self) -> bool {
+        self.patterns.iter().all(|pattern| pattern.is_pending && pattern.stage() == Stage::Relayed)
+    }
+
+    pub(super) fn note_company(&self, pattern: &Pattern, company: Company) {
+        let mut facts = pattern.facts();
+        if std::mem::replace(&mut facts.company, company) == company {
+            return;
+        }
+
+        facts.is_served |= company.adopts;
+        if company.relays {
+            facts.coverage = Coverage::Outdated;
+        } else if company.adopts_without_shadows {
+            facts.coverage = Coverage::Complete;
+        }
+        self.company_changed.notify_one();
+    }
+
+    /// Keeps the stages current, for as long as the proxy runs.
+    pub(super) async fn run(self: Arc<Self>, counters: Arc<Counters>) {
+        let mut scans = JoinSet::new();
+        loop {
+            let pause = if self.update_all().await { PEER_INTERVAL } else { RECONNECT_MAX };
+            counters.adopt_patterns_on_upstream.set(self.count_marked().await);
+            for (index, pattern) in self.patterns.iter().enumerate() {
+                let is_adopted = self.adopt.has_shadows && pattern.stage() == Stage::Primaries;
+                if is_adopted && !std::mem::replace(&mut pattern.facts().is_scanned, true) {
+                    scans.spawn(Arc::clone(&self).mark_missed_locks(index));
+                }
+            }
+
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = self.company_changed.notified() => {}
+            }
+        }
+    }
+
+    /// Scans without a time limit. The mark may be too short if the first scan was cut off, or the pattern has been adopted before.
+    async fn mark_missed_locks(self: Arc<Self>, index: usize) {
+        let pattern = &self.patterns[index];
+        let Some(Some(longest)) = self.upstream.longest_lock(&pattern.text, &self.adopt).await else { return };
+        while pattern.mark.extend(longest).await.is_err() {
+            sleep(RECONNECT_MAX).await;
+        }
+    }
+
+    /// Returns whether the primaries have answered for all patterns.
+    pub(super) async fn update_all(&self) -> bool {
+        let patterns = self.patterns.iter().filter(|_| self.adopt.has_shadows);
+        join_all(patterns.map(|pattern| self.update(pattern))).await.iter().all(Result::is_ok)
+    }
+
+    /// Returns how many patterns may have locks on the upstream. One whose mark cannot be read counts.
+    async fn count_marked(&self) -> u64 {
+        let marks = self.patterns.iter().filter(|_| self.adopt.has_shadows).map(|pattern| pattern.mark.is_set());
+        join_all(marks).await.iter().map(|mark| u64::from(*mark != Ok(false))).sum()
+    }
+
+    /// Ends the stage [`Stage::Undecided`] of `key`.
+    pub(super) async fn decide(&self, key: &[u8]) -> Result<(), String> {
+        let undecided = self.of(key).filter(|pattern| pattern.stage() == Stage::Undecided);
+        try_join_all(undecided.map(|pattern| self.update(pattern))).await.map(drop)
+    }
+
+    /// Reads what the primaries store about `pattern`, and moves on to them if nothing prevents that.
+    pub(super) async fn update(&self, pattern: &Pattern) -> Result<(), String> {
+        let met_by = *self.met_by.get_or_init(|| Instant::now() + self.locks.coordinator().answer_time());
+        if !self.locks.coordinator().has_primaries() {
+            return Err(CommandError::NoPrimaries.to_string());
+        }
+
+        let _turn = pattern.updating.lock().await;
+        let flag = self.in_use_flag(&pattern.text);
+        let (is_switched, in_use) =
+            tokio::try_join!(self.locks.is_switched(&pattern.text), self.locks.read_flag(&flag))?;
+        Self::note_stored(pattern, is_switched, in_use.is_some());
+
+        if pattern.stage() == Stage::Undecided {
+            sleep_until(met_by).await;
+        }
+        if pattern.stage() == Stage::Undecided {
+            let was_relayed = pattern.facts().coverage == Coverage::Outdated;
+            self.cover(pattern, was_relayed).await?;
+        }
+
+        let is_ending = in_use.is_none_or(|flag| flag.left < self.in_use_time() / 2);
+        if (pattern.stage() == Stage::Primaries || pattern.has_recent_renewal()) && is_ending {
+            self.extend_use(&pattern.text).await?;
+        }
+        Ok(())
+    }
+
+    fn note_stored(pattern: &Pattern, is_switched: bool, is_in_use: bool) {
+        let mut facts = pattern.facts();
+        facts.is_switched = is_switched;
+        facts.is_served |= is_switched || is_in_use;
+
+        // The proxy that stored either has marked the earlier locks.
+        if facts.coverage == Coverage::Unknown && (is_switched || is_in_use) {
+            facts.coverage = Coverage::Complete;
+        } else if facts.coverage == Coverage::Unknown && facts.company.may_relay {
+            facts.coverage = Coverage::Outdated;
+        }
+    }
+
+    /// Marks `pattern` for as long as its locks on the upstream may last. If it `was_relayed`, some may yet arrive there.
+    pub(super) async fn cover(&self, pattern: &Pattern, was_relayed: bool) -> Result<(), String> {
+        let max_ttl = Duration::from_millis(self.max_ttl.ttl().as_millis());
+        let scanned =
+            timeout(SWITCH_READ_TIME, self.upstream.longest_lock(&pattern.text, &self.adopt)).await.ok().flatten();
+        let longest = scanned.unwrap_or(Some(max_ttl));
+        if was_relayed || longest.is_some() {
+            pattern.mark.extend(longest.unwrap_or_default().max(max_ttl)).await?;
+        }
+
+        let mut facts = pattern.facts();
+        facts.is_scanned = scanned.is_some();
+        if !facts.company.relays {
+            facts.coverage = Coverage::Complete;
+            tracing::info!(pattern = shown(&pattern.text), "new locks of a pattern begin on the primaries");
+        }
+        Ok(())
+    }
+
+    /// Keeps the proxies of this upstream from relaying `pattern`, once they have read the flag.
+    pub(super) async fn extend_use(&self, pattern: &[u8]) -> Result<(), String> {
+        self.locks.extend_flag(&self.in_use_flag(pattern), self.in_use_time(), 0).await
+    }
+
+    fn in_use_flag(&self, pattern: &[u8]) -> Vec<u8> {
+        [b"in-use:", self.upstream.tag().as_bytes(), b":", pattern].concat()
+    }
+
+    fn in_use_time(&self) -> Duration {
+        IN_USE_TIME.max(Duration::from_millis(4 * self.max_ttl.ttl().as_millis()))
+    }
+}

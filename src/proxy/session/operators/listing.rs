@@ -1,0 +1,229 @@
+//! Lists the held locks: for RLOCKS, and for the plan of RPRIMARIES BEGIN.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::timeout;
+
+use crate::adoption::guard;
+use crate::command::{GrantDetails, HeldLock, Rlocks, glob};
+use crate::config::User;
+use crate::coordinator::{ClientPresence, LockHolder, NoQuorum};
+use crate::limits::{CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES, PLAN_LISTING_TIME};
+use crate::lock::Resource;
+use crate::primary::{NoVoteReason, PrimarySnapshot, PrimaryState};
+use crate::protocol::Reply;
+use crate::relay::client::UpstreamLink;
+use crate::session::Service;
+
+/// The held locks that an RLOCKS command has found so far, and the remaining budget for its reply.
+struct Listing<'a> {
+    service: &'a Arc<Service>,
+    client: &'a ClientPresence,
+    user: Option<&'a User>,
+    /// Where the upstream is asked whether the client may see an adopted lock.
+    link: Option<&'a UpstreamLink>,
+    locks: Vec<HeldLock>,
+    names: HashSet<Bytes>,
+    /// Number of locks that may still be added to the `RLOCKS` reply. The field `bytes` has the corresponding budget
+    /// for their total size.
+    remaining_count: usize,
+    bytes: usize,
+    /// Whether the scans have ended, and have left out no primary that could reveal another lock.
+    is_finished: bool,
+}
+
+/// Why an RLOCKS command could not finish listing the held locks.
+enum ListError {
+    /// Scanning a primary's keys for the names of locks failed, for this reason.
+    Names(NoVoteReason),
+    /// The query for a lock's holders was refused by the proxy's admission control, because the primaries are
+    /// overloaded.
+    Holders(NoQuorum),
+}
+
+impl From<NoVoteReason> for ListError {
+    fn from(reason: NoVoteReason) -> Self {
+        Self::Names(reason)
+    }
+}
+
+/// Runs RLOCKS: lists the matching locks that are held through any proxy and that `user` may inspect, or as many as fit
+/// in one reply.
+pub(in crate::session) async fn list(
+    command: Rlocks,
+    user: Option<&User>,
+    link: Option<&UpstreamLink>,
+    service: &Arc<Service>,
+    client: &ClientPresence,
+) -> Reply {
+    let mut listing = Listing { link, ..Listing::new(command.count, user, service, client) };
+    match listing.fill(&command).await {
+        Ok(()) => Rlocks::found(listing.locks),
+        Err(error) => Reply::Error(error.into()),
+    }
+}
+
+/// Returns up to `count` locks that are found quickly. Scanning a primary with application data can take minutes, so
+/// this is `None` if none was found by a search that timed out or failed.
+pub(in crate::session) async fn sample(
+    count: usize,
+    user: Option<&User>,
+    service: &Arc<Service>,
+    client: &ClientPresence,
+) -> Option<Vec<HeldLock>> {
+    let command = Rlocks { pattern: Bytes::from_static(b"*"), count, owner: None, has_details: false };
+    let mut listing = Listing::new(count, user, service, client);
+    let _ = timeout(PLAN_LISTING_TIME, listing.fill(&command)).await;
+    (listing.is_finished || !listing.locks.is_empty()).then_some(listing.locks)
+}
+
+impl<'a> Listing<'a> {
+    fn new(count: usize, user: Option<&'a User>, service: &'a Arc<Service>, client: &'a ClientPresence) -> Self {
+        Self {
+            service,
+            client,
+            user,
+            link: None,
+            locks: Vec::new(),
+            names: HashSet::new(),
+            remaining_count: count,
+            bytes: LISTED_LOCKS_BYTES.min(service.limits.output_buffer_bytes / 2),
+            is_finished: false,
+        }
+    }
+
+    /// A lock held by a quorum has a record on at least one of any N - quorum + 1 primaries. So that many primaries are
+    /// scanned in batches, and each name is inspected as RINSPECT would. While the set waits, all are scanned. Memory is
+    /// bounded by the size of the listing, not by the number of locks.
+    async fn fill(&mut self, command: &Rlocks) -> Result<(), String> {
+        // One listing at a time, because each opens connections to the primaries.
+        let service = self.service;
+        let _turn = service.listing.acquire().await;
+
+        let snapshot = (service.server_view(service.clock.now()).primaries)();
+        let is_incomplete = snapshot.wait.is_some();
+        let is_readable = |primary: &PrimarySnapshot| {
+            primary.is_readable || (is_incomplete && primary.state == PrimaryState::Quarantined)
+        };
+        let no_quorum = || format!("NOQUORUM {}", snapshot.without_quorum());
+        let readable = snapshot.primaries.iter().filter(|primary| is_readable(primary)).count();
+        if readable < snapshot.quorum.needed() && !is_incomplete {
+            return Err(no_quorum());
+        }
+
+        let mut missing = if is_incomplete { readable } else { snapshot.quorum.total() - snapshot.quorum.needed() + 1 };
+        let mut failure = None;
+        for (index, primary) in snapshot.primaries.iter().enumerate().filter(|(_, primary)| is_readable(primary)) {
+            if missing == 0 || self.is_full() {
+                break;
+            }
+            match self.read(index, command).await {
+                Ok(()) => missing -= 1,
+                Err(ListError::Names(reason)) => failure = Some(format!("{} {reason}", primary.address)),
+                Err(ListError::Holders(reason)) => return Err(reason.into_text()),
+            }
+        }
+
+        let has_skipped_member = is_incomplete && readable < snapshot.quorum.total();
+        self.is_finished = missing == 0 && !has_skipped_member;
+
+        match failure {
+            _ if is_incomplete && !self.locks.is_empty() => Ok(()),
+            Some(failure) if missing > 0 && !self.is_full() => {
+                Err(format!("NOQUORUM the names of locks could not be read: {failure}"))
+            }
+            // An empty list could not be marked, and would say that no lock is held.
+            _ if is_incomplete => Err(no_quorum()),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.remaining_count == 0 || self.bytes == 0
+    }
+
+    /// Scans the primary at `index` for locks that `command` asks for, and adds them to the reply that is being
+    /// built. The permits of a semaphore are found too, since their keys end in the semaphore's name.
+    async fn read(&mut self, index: usize, command: &Rlocks) -> Result<(), ListError> {
+        let user = self.user;
+        let pattern = &*command.pattern;
+        let is_wanted = |name: &Resource| {
+            let name = name.lock_name();
+            glob::matches_key(pattern, name) && user.is_none_or(|user| user.rights.inspect.matches(name))
+        };
+        let primaries = self.service.applicable.as_ref().ok_or(NoVoteReason::NotConnected)?;
+        let mut keys = primaries.scan(index, &[b"*", pattern].concat()).await?;
+        while !self.is_full()
+            && let Some(names) = keys.next().await?
+        {
+            let longest = self.service.limits.key_bytes;
+            let unseen = names.into_iter().filter(|name| !self.names.contains(name));
+            let resources: Vec<_> =
+                unseen.filter_map(|name| Resource::of_record(name, longest).ok()).filter(&is_wanted).collect();
+            let service = self.service;
+            let client = self.client;
+            let link = self.link;
+            let reads = stream::iter(resources).map(|name| read_holders(service, client, link, command, name));
+            let mut found = reads.buffer_unordered(CONCURRENT_INSPECTIONS);
+            while !self.is_full()
+                && let Some((name, locks)) = found.try_next().await.map_err(ListError::Holders)?
+            {
+                // A scan may return the same key twice.
+                if locks.is_empty() || !self.names.insert(Bytes::copy_from_slice(name.as_bytes())) {
+                    continue;
+                }
+                for lock in locks.into_iter().take(self.remaining_count) {
+                    self.remaining_count -= 1;
+                    self.bytes = self.bytes.saturating_sub(lock.reply_bytes());
+                    self.locks.push(lock);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads the holders of the lock `name` from a quorum of primaries. Returns `name` and one `RLOCKS` entry for each
+/// holder. Fails if the primaries are overloaded.
+async fn read_holders(
+    service: &Arc<Service>,
+    client: &ClientPresence,
+    link: Option<&UpstreamLink>,
+    command: &Rlocks,
+    name: Resource,
+) -> Result<(Resource, Vec<HeldLock>), NoQuorum> {
+    if guard::check_read(&name, link, &service.adoption).await.is_err() {
+        return Ok((name, Vec::new()));
+    }
+
+    service.coordinator.admit_listing(client, &name).await?;
+    let found = service.coordinator.known_holders_of(&name).await;
+    let Some(mode) = found.mode else { return Ok((name, Vec::new())) };
+    let lock = name.client_name().into_owned();
+    let waiters = service.coordinator.waiters(&lock);
+    let all_waiters = command.has_details.then(|| service.coordinator.all_waiters(&lock));
+    let held = |LockHolder { resource, token, remaining, client }| {
+        let session = service.client_name(client);
+        let details = command.has_details.then(|| {
+            let known = service.coordinator.known_grant(&resource, &token);
+            let age = known.as_ref().map(|known| service.clock.now().since(known.granted_at));
+            GrantDetails { age, client: session.clone().or_else(|| Some(known?.client?.to_string())) }
+        });
+        HeldLock {
+            resource: lock.clone(),
+            mode,
+            remaining,
+            token,
+            session,
+            waiters,
+            all_waiters,
+            is_incomplete: found.is_incomplete,
+            details,
+        }
+    };
+    let locks = found.holders.into_iter().filter(|holder| command.wants(&holder.token)).map(held).collect();
+    Ok((name, locks))
+}
