@@ -4,15 +4,15 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use redlock_proxy::command::{CommandLimits, LockCommand, Rlock};
-use redlock_proxy::limits::{MAX_TTL_MS_DEFAULT, PROTOCOL_BULK_BYTES, REPLY_NESTING_DEFAULT};
-use redlock_proxy::lock::{
+use redlock_core::lock::{
     AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Drift, Holder, Moment, Quorum, Token, Ttl, Validity,
 };
-use redlock_proxy::protocol::{
+use redlock_proxy::command::{CommandLimits, LockCommand, Rlock};
+use redlock_proxy::limits::{MAX_TTL_MS_DEFAULT, PROTOCOL_BULK_BYTES, REPLY_NESTING_DEFAULT};
+use redlock_proxy::router::{Destination, ProxyPassword, Route, SessionMode, destination, needs_another_word, route};
+use redlock_resp::{
     Advance, Peeked, ReplyScanner, Request, RequestDecoder, RequestDelimiter, RequestLimits, Version, encode_request,
 };
-use redlock_proxy::router::{Destination, ProxyPassword, Route, SessionMode, destination, needs_another_word, route};
 
 /// The number of requests or replies in each input buffer of the parsing microbenchmarks.
 const PIPELINE: usize = 16;

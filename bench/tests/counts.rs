@@ -11,20 +11,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use redlock_proxy::clock::Clock;
-use redlock_proxy::command::Binding;
-use redlock_proxy::command::{CommandLimits, LockCommand};
-use redlock_proxy::coordinator::{
+use redlock_core::lock::{AcquireVote, Drift, ExtendVote, Moment, Quorum, ReleaseVote, Resource, Ttl};
+use redlock_locks::clock::Clock;
+use redlock_locks::coordinator::{
     AcquireRequest, Acquired, ClientPresence, Coordinator, Grant, LockSession, QueueLimits, Released, Rules,
     SessionRules,
 };
-use redlock_proxy::counters::Counters;
-use redlock_proxy::entropy::Entropy;
-use redlock_proxy::lock::{AcquireVote, Drift, ExtendVote, Moment, Quorum, ReleaseVote, Resource, Ttl};
-use redlock_proxy::primary::operation::Release;
-use redlock_proxy::primary::{LockNode, Operation, Ticket, Vote, WallClock};
-use redlock_proxy::protocol::{RequestDecoder, RequestLimits, Version, encode_request};
+use redlock_locks::entropy::Entropy;
+use redlock_locks::primary::operation::Release;
+use redlock_locks::primary::{LockNode, Operation, Ticket, Vote, WallClock};
+use redlock_metrics::counters::Counters;
+use redlock_proxy::command::{Binding, CommandLimits, LockCommand};
 use redlock_proxy::router::{Route, SessionMode, route};
+use redlock_resp::{RequestDecoder, RequestLimits, Version, encode_request};
 
 #[global_allocator]
 static ALLOCATOR: dhat::Alloc = dhat::Alloc;
@@ -103,7 +102,7 @@ impl Fixture {
         let counters = Arc::new(Counters::default());
         let clock = Clock::runtime();
         let coordinator = Coordinator::new(
-            Arc::new(redlock_proxy::primary::FixedSet),
+            Arc::new(redlock_locks::set::FixedSet),
             nodes,
             rules,
             clock,

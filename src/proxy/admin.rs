@@ -27,6 +27,9 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use redlock_core::lock::Moment;
+use redlock_locks::primary::PrimaryState;
+use redlock_net::{Listener, Peer, Socket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -37,9 +40,6 @@ use self::metrics::Metrics;
 use crate::limits::{
     ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL, SHOWN_QUEUES,
 };
-use crate::lock::Moment;
-use crate::net::{Listener, Peer, Socket};
-use crate::primary::PrimaryState;
 use crate::session::Service;
 
 const TEXT: &str = "text/plain; charset=utf-8";

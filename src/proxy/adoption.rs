@@ -31,7 +31,11 @@ mod watchdog;
 
 use std::sync::Arc;
 
+use redlock_adopt::{Adopt, ScriptTexts, Survey};
 use redlock_locks::adopted::AdoptedLocks;
+use redlock_locks::coordinator::Coordinator;
+use redlock_locks::primary::MaxTtl;
+use redlock_metrics::counters::Counters;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -43,12 +47,8 @@ use self::rehearsals::Rehearsals;
 pub(crate) use self::run::{AdoptedReply, Outcome, run};
 use self::switches::Switches;
 use self::warnings::LogOnce;
-use crate::command::adopt::{Adopt, ScriptTexts, Survey};
 use crate::config::{Config, Limits};
-use crate::coordinator::Coordinator;
-use crate::counters::Counters;
 use crate::limits::SURVEY_PERIOD;
-use crate::primary::MaxTtl;
 use crate::relay::Upstreams;
 use crate::relay::client::Intercept;
 

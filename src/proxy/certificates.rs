@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use redlock_net::tls::{Certificate, ClientTls, ServerTls};
 use tokio::time::{Instant, sleep};
 
 use crate::config::{Config, Upstream};
 use crate::limits::{CERTIFICATE_CHECK_INTERVAL, CERTIFICATE_LOG_INTERVAL, CERTIFICATE_REREAD_INTERVAL};
-use crate::tls::{Certificate, ClientTls, ServerTls};
 
 /// The TLS configurations of a proxy.
 #[derive(Debug, Clone)]

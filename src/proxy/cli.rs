@@ -24,10 +24,10 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, Parser as _};
+use redlock_net::files::escape_layout;
 
 use self::args::{Arguments, Command};
 use crate::config::Secret;
-use crate::files::escape_layout;
 
 /// The process's exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

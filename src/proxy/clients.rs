@@ -12,11 +12,11 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use dashmap::DashMap;
+use redlock_core::lock::Moment;
+use redlock_locks::coordinator::{Identify, Identity};
+use redlock_resp::Version;
 
 use crate::config::DEFAULT_USER;
-use crate::coordinator::{Identify, Identity};
-use crate::lock::Moment;
-use crate::protocol::Version;
 
 /// All connected clients, by id.
 #[derive(Debug, Default)]

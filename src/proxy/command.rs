@@ -22,8 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use redlock_core::lock::fingerprint;
+use redlock_core::lock::{Drift, Resource, Token, Ttl, Validity};
+pub use redlock_locks::coordinator::{Binding, Options, Resources};
+use redlock_resp::Reply;
 pub(crate) use redlock_resp::printable;
-pub use redlock_resp::{CommandError, glob};
+pub use redlock_resp::{CommandError, glob, parse_integer as integer};
 
 use self::adopt::Adopted;
 pub use self::rbreak::Rbreak;
@@ -34,12 +38,7 @@ pub use self::rlock::{Rlock, Rmlock};
 pub use self::rlocks::{GrantDetails, HeldLock, Rlocks};
 pub use self::rprimaries::{ApplyPrimaries, MembersChange};
 pub use self::runlock::{Rmunlock, Runlock};
-pub use crate::coordinator::{Binding, Options, Resources};
 use crate::limits::{KEYS_PER_COMMAND, SESSION_TTL_MS};
-pub use crate::lock::fingerprint;
-use crate::lock::{Drift, Resource, Token, Ttl, Validity};
-use crate::protocol::Reply;
-pub use crate::protocol::parse_integer as integer;
 
 /// A parsed and validated lock command.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -24,8 +24,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_adopt::Adopt;
+use redlock_core::lock::{Drift, Quorum, Ttl};
 use redlock_locks::settings::PrimariesConfig;
 pub use redlock_locks::settings::{EvictionCheck, NewSet, PrimaryAddress, Quarantine, Refill, SessionConfig, Upstream};
+use redlock_net::files::{Reloadable, Watched};
+use redlock_net::tls::{ClientTls, ServerTls};
+pub use redlock_net::{Address, AddressError, Cluster, Endpoint, PasswordFile, Secret, SentinelService, Tcp};
 
 pub(crate) use self::current::CurrentLimits;
 pub use self::error::{Finding, Location, Problems, Warning};
@@ -35,13 +40,8 @@ use self::read::Values;
 pub use self::settings::{Flag, Sources};
 use self::settings::{GivenValues, Shown};
 pub use self::users::{DEFAULT_USER, User, Users};
-use crate::command::adopt::Adopt;
-use crate::files::{Reloadable, Watched};
 use crate::limits::{LISTEN_DEFAULT, NODE_TIMEOUT_MS_DEFAULT};
-use crate::lock::{Drift, Quorum, Ttl};
-pub use crate::net::{Address, AddressError, Cluster, Endpoint, PasswordFile, Secret, SentinelService, Tcp};
 pub use crate::telemetry::Format as LogFormat;
-use crate::tls::{ClientTls, ServerTls};
 
 /// The effective configuration. The fields' keys, units and ranges are explained in [`KEYS`].
 #[derive(Debug, Clone)]

@@ -22,12 +22,3 @@ pub mod server;
 pub mod session;
 mod stream;
 pub mod telemetry;
-
-pub use redlock_locks::net::{files, tls};
-pub use redlock_locks::{backoff, clock, coordinator, counters, entropy, latency, lock, net, protocol};
-
-/// The primaries, each alone and as a set.
-pub mod primary {
-    pub use redlock_locks::primary::*;
-    pub use redlock_locks::set::*;
-}

@@ -13,6 +13,11 @@ mod info;
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use redlock_core::lock::Moment;
+pub use redlock_locks::set::health::Snapshot;
+use redlock_metrics::counters::{Counters, ErrorKind};
+use redlock_metrics::latency::Latency;
+use redlock_resp::Reply;
 
 pub use self::command::{CommandQuery, Merge};
 pub use self::connection::Connection;
@@ -21,11 +26,6 @@ use crate::clients::Clients;
 use crate::command::CommandError;
 use crate::command::table::LocalCommand;
 use crate::config::Limits;
-use crate::counters::{Counters, ErrorKind};
-use crate::latency::Latency;
-use crate::lock::Moment;
-pub use crate::primary::health::Snapshot;
-use crate::protocol::Reply;
 use crate::router::LocalRequest;
 
 /// The Redis version that the proxy reports in its own replies to `HELLO` and `INFO`.

@@ -7,13 +7,16 @@ use std::env;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use redlock_net::Inherited;
 use redlock_proxy::cli::args::{Arguments, SettingsArgs};
-use redlock_proxy::cli::{self, Exit, log};
+use redlock_proxy::cli::{
+    Exit, log, {self},
+};
 use redlock_proxy::config::{Config, Effective};
-use redlock_proxy::net::Inherited;
-use redlock_proxy::runtime;
-use redlock_proxy::server::{self, Reloader, Reloads, Server};
-use redlock_proxy::telemetry;
+use redlock_proxy::server::{
+    Reloader, Reloads, Server, {self},
+};
+use redlock_proxy::{runtime, telemetry};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 

@@ -31,6 +31,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use redlock_metrics::counters::Counters;
+use redlock_net::sentinel::FailureLog;
 use tokio::io::Interest;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -50,13 +52,11 @@ use self::sharing::pools::Pools;
 use self::sharing::reserve::{Login, Logins};
 pub use self::status::UpstreamStatus;
 use crate::config::{Address, Config, Endpoint, Tcp, Upstream, UpstreamDown, UpstreamSecrets, UpstreamSharing};
-use crate::counters::Counters;
 use crate::drain::Drain;
 use crate::limits::{
     LEFTOVER_BYTES, SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
 };
 use crate::local::{Authenticator, UpstreamState};
-use crate::net::sentinel::FailureLog;
 
 /// Why ordinary commands would get `NOAUTH`.
 pub(crate) const LACKS_PASSWORD: &str = "the upstream requires a password, and with `users` or `auth.password` the clients' own \

@@ -7,15 +7,17 @@
 mod rights;
 
 use bytes::Bytes;
+use redlock_resp::{Head, Request, Version};
 
 pub use self::rights::{Denied, Patterns, Rights};
 use crate::command::adopt::SwitchChange;
-use crate::command::table::{self, Action, LocalCommand, LockVerb};
+use crate::command::table::{
+    Action, LocalCommand, LockVerb, {self},
+};
 use crate::command::{
     CommandError, CommandLimits, Effect, LockCommand, Rbreak, Relayed, Rextend, Rinspect, Rlock, Rlocks, Rmextend,
     Rmlock, Rmunlock, Runlock,
 };
-use crate::protocol::{Head, Request, Version};
 
 /// What a connection is allowed to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,25 +11,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use redlock_locks::clock::Clock;
+use redlock_locks::coordinator::{Coordinator, QueueLimits, Rules, SessionRules};
+use redlock_locks::entropy::{Entropy, SystemEntropy};
+use redlock_locks::primary::OtherSlots;
+use redlock_locks::set::{NoticeListeners, Primaries};
+use redlock_metrics::counters::Counters;
+use redlock_net::files::reload_loop;
+use redlock_net::{BindOptions, Inherited, Listener, is_own_address};
 use rustix::process::{Resource as Rlimit, Rlimit as Bounds, getrlimit, setrlimit};
 use sd_notify::{NotifyState, notify};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clock::Clock;
 use crate::config::{Address, Changes, Config, Effective, Listen, PrimaryAddress, Sources, Upstream, UpstreamSharing};
-use crate::coordinator::{Coordinator, QueueLimits, Rules, SessionRules};
-use crate::counters::Counters;
 use crate::drain::Drain;
-use crate::entropy::{Entropy, SystemEntropy};
-use crate::files::reload_loop;
 use crate::limits::{
     BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, RUN_REFILL_TIME, SIGNAL_DEBOUNCE, SPARE_CONNECTIONS,
 };
 use crate::local::Snapshot;
-use crate::net::{BindOptions, Inherited, Listener, is_own_address};
-use crate::primary::{NoticeListeners, OtherSlots, Primaries};
 use crate::relay::{LACKS_PASSWORD, Upstreams};
 use crate::session::{ServerInfo, Service};
 use crate::telemetry::Level;

@@ -32,6 +32,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use redlock_core::lock::Moment;
+use redlock_locks::coordinator::ClientPresence;
+#[cfg(doc)]
+use redlock_locks::coordinator::Grant;
+use redlock_metrics::counters::ErrorKind as ErrorCounter;
+use redlock_net::{Peer, Socket};
+use redlock_resp::{ProtocolError, Reply, Request};
 use tokio::io::Interest;
 use tokio::time::Instant;
 use tracing::level_filters::LevelFilter;
@@ -47,20 +54,12 @@ use self::session_locks::{HeldLocks, SessionLocks};
 use self::users::UserUpdates;
 use crate::command::table::LocalCommand;
 use crate::command::{CommandError, LockCommand, Resources};
-use crate::coordinator::ClientPresence;
-use crate::counters::ErrorKind as ErrorCounter;
 use crate::limits::{OUTPUT_CHUNK_BYTES, REQUESTS_PER_YIELD, RETAINED_COMMANDS};
 use crate::local::{Connection, LocalAnswer};
-use crate::lock::Moment;
-use crate::net::{Peer, Socket};
-use crate::protocol::{ProtocolError, Reply, Request};
 use crate::relay::client::{Received, RelayEvent, RelayStep, SessionView, UpstreamLink, UpstreamRelay};
 use crate::router::{LocalRequest, Route};
 use crate::stream::{ClientStage, ClientStream, ClientTimer, earlier};
 use crate::{local, relay, router};
-
-#[cfg(doc)]
-use crate::coordinator::Grant;
 
 /// Entry point of the fuzz target `mode`. Interprets `script` as a sequence of commands and replies on an upstream
 /// connection, and panics if the proxy tracks that connection's protocol state incorrectly.

@@ -13,13 +13,13 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use bytes::BytesMut;
+use redlock_core::lock::Moment;
+use redlock_net::{Socket, is_temporary};
+use redlock_resp::{ProtocolError, Request, RequestDecoder, RequestLimits};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::arrivals::Arrivals;
 use crate::limits::{LEFTOVER_BYTES, RETAINED_BUFFER_BYTES, SPARE_BUFFERS};
-use crate::lock::Moment;
-use crate::net::{Socket, is_temporary};
-use crate::protocol::{ProtocolError, Request, RequestDecoder, RequestLimits};
 
 /// The lifecycle stage of a client connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,12 +9,17 @@
 //!
 //! No line contains a token or a password: the types that hold them print redacted (`lock::Token`, `config::Secret`).
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{
+    IsTerminal, Write, {self},
+};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use redlock_locks::coordinator::HISTORY_TARGET;
 pub use redlock_locks::log::{NOTICE, text};
+use redlock_metrics::counters::Counter;
+use redlock_net::files::escape_layout;
 use tracing::field::Field;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::EnvFilter;
@@ -23,9 +28,6 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::coordinator::HISTORY_TARGET;
-use crate::counters::Counter;
-use crate::files::escape_layout;
 use crate::limits::{LOG_BUFFER_BYTES, LOG_FLUSH};
 
 /// The number of lines that did not fit into the buffer. The log belongs to the process, and so does this counter.

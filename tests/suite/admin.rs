@@ -5,7 +5,7 @@ mod patterns;
 
 use std::fs;
 
-use redlock_proxy::counters::{Counters, MetricKind};
+use redlock_metrics::counters::{Counters, MetricKind};
 use redlock_proxy::limits::ADMIN_CONNECTIONS;
 use support::{ByteClient, Fleet, Kind, Proxy, Value, run_program, shared, unique_key};
 

@@ -4,8 +4,8 @@ mod races;
 mod strays;
 
 use futures_util::future::join_all;
-use redlock_proxy::entropy::{Entropy as _, SystemEntropy};
-use redlock_proxy::lock::{KEY_BLOCKER, Token};
+use redlock_core::lock::{KEY_BLOCKER, Token};
+use redlock_locks::entropy::{Entropy as _, SystemEntropy};
 use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually};
 
 use crate::common::{counted, granted, no_primary_holds, occupy, settled, start, voters};

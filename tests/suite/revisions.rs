@@ -3,12 +3,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use redlock_core::lock::{AdoptedRecord, Moment, NodeId, ReleaseVote, Resource, Revision, TakeOverVote, Ttl};
+use redlock_locks::clock::Clock;
+use redlock_locks::primary::operation::{Release, Revise};
+use redlock_locks::primary::{Ballot, NoVoteReason, Operation, Ticket, Vote};
+use redlock_locks::set::Primaries;
 use redlock_proxy::cli::args::SettingsArgs;
-use redlock_proxy::clock::Clock;
 use redlock_proxy::config::Config;
-use redlock_proxy::lock::{AdoptedRecord, Moment, NodeId, ReleaseVote, Resource, Revision, TakeOverVote, Ttl};
-use redlock_proxy::primary::operation::{Release, Revise};
-use redlock_proxy::primary::{Ballot, NoVoteReason, Operation, Primaries, Ticket, Vote};
 use support::{Kind, Server, ServerOptions, eventually};
 use tokio::sync::oneshot;
 

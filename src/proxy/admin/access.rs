@@ -7,9 +7,9 @@
 use std::fmt;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use redlock_net::Peer;
 
 use crate::config::{DEFAULT_USER, Users};
-use crate::net::Peer;
 use crate::router::{Patterns, ProxyPassword, Rights};
 
 /// Why a request for the status page is refused.

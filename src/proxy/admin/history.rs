@@ -7,14 +7,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use redlock_core::lock::Moment;
+use redlock_locks::primary::{LastError, PrimaryState};
+use redlock_metrics::counters::Counters;
 use serde_json::{Value, json};
 
 use super::state::millis;
-use crate::counters::Counters;
 use crate::limits::{EVENT_MERGE_WINDOW, HISTORY_EVENTS, HISTORY_SAMPLES};
 use crate::local::UpstreamState;
-use crate::lock::Moment;
-use crate::primary::{LastError, PrimaryState};
 use crate::relay::UpstreamStatus;
 use crate::session::Service;
 

@@ -14,17 +14,17 @@ use prometheus_client::encoding::{
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
+use redlock_locks::coordinator::{HeldNow, PatternStats};
+use redlock_locks::primary::{PrimaryState, VOTES};
+use redlock_locks::set::health::Cause;
+use redlock_locks::set::refill::RefillStatus;
+use redlock_metrics::counters::{Counter, Counters, MetricKind};
+use redlock_metrics::latency::{Buckets, Histogram};
+use redlock_net::tls::{Certificate, Period};
 
-use crate::coordinator::{HeldNow, PatternStats};
-use crate::counters::{Counter, Counters, MetricKind};
-use crate::latency::{Buckets, Histogram};
 use crate::local::figures::{DESCRIPTOR_LIMIT, PRIMARY_STATS, STATS, Value, mode, upstream};
 use crate::local::{ServerView, Snapshot};
-use crate::primary::health::Cause;
-use crate::primary::refill::RefillStatus;
-use crate::primary::{PrimaryState, VOTES};
 use crate::session::Service;
-use crate::tls::{Certificate, Period};
 
 const PREFIX: &str = "redlock_proxy";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -5,18 +5,19 @@
 
 use std::time::Duration;
 
+use redlock_core::lock::{Moment, Token};
+use redlock_locks::coordinator::{BoundLockView, Coordinator, HeldBy, QueueSummary};
+use redlock_locks::primary::{LastError, PrimaryState};
+use redlock_locks::set::refill::RefillStatus;
+use redlock_locks::set::{DiskTrust, PrimarySnapshot};
+use redlock_metrics::counters::Counters;
 use serde_json::{Value, json};
 
 use super::history::History;
 use crate::command::fingerprint;
-use crate::coordinator::{BoundLockView, Coordinator, HeldBy, QueueSummary};
-use crate::counters::Counters;
 use crate::limits::{SHOWN_LOCKS, SHOWN_QUEUES};
 use crate::local::ServerView;
 use crate::local::figures::upstream_state;
-use crate::lock::{Moment, Token};
-use crate::primary::refill::RefillStatus;
-use crate::primary::{DiskTrust, LastError, PrimarySnapshot, PrimaryState};
 use crate::router::Patterns;
 use crate::session::Service;
 use crate::telemetry::text;

@@ -6,11 +6,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use redlock_locks::adopted::{AdoptedLocks, FLAG_LABELS, Flag};
+use redlock_locks::primary::MaxTtl;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::limits::CLAIM_PAUSE;
-use crate::primary::MaxTtl;
-use redlock_locks::adopted::{AdoptedLocks, FLAG_LABELS, Flag};
 
 pub(super) struct Claim {
     locks: Arc<AdoptedLocks>,

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_adopt::{Guard, LockCode, shown};
+use redlock_core::lock::Resource;
+use redlock_resp::{Reply, parse_integer};
 
 use super::Adoption;
 use crate::command::CommandError;
-use crate::command::adopt::{Guard, LockCode, shown};
-use crate::lock::Resource;
-use crate::protocol::{Reply, parse_integer};
 use crate::relay::client::UpstreamLink;
 
 /// Parts of the errors of a server that cannot store a shadow now, whoever asks.

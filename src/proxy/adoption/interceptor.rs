@@ -9,14 +9,15 @@ mod transaction;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use redlock_adopt::{Adopt, LockCode, ScriptDigest, Watchdog, shown};
+use redlock_core::lock::{Moment, Resource};
+use redlock_resp::{Head, NextWord, Reply, ReplyScanner, Words};
 
 use self::rehearsal::{RelayedSequence, asks_for_topology};
 use self::transaction::LockTransaction;
 use super::Adoption;
-use crate::command::adopt::{Adopt, Adopted, LockCode, ScriptDigest, Touch, Watchdog, shown, touches};
+use crate::command::adopt::{Adopted, Touch, touches};
 use crate::command::{CommandError, LockCommand};
-use crate::lock::{Moment, Resource};
-use crate::protocol::{Head, NextWord, Reply, ReplyScanner, Words};
 use crate::relay::client::mode::ConnectionState;
 use crate::relay::client::{Action, ConnectionView, Intercept, Verdict};
 

@@ -7,10 +7,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use redlock_locks::adopted::AdoptedLocks;
 use tokio::time::Instant;
 
 use crate::limits::{MARK_MAX_TIME, MARK_SLACK};
-use redlock_locks::adopted::AdoptedLocks;
 
 pub(super) struct Mark {
     locks: Arc<AdoptedLocks>,

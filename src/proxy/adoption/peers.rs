@@ -20,17 +20,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use redlock_adopt::{Adopt, Cause, ScriptDigest, ScriptTexts, shown};
+use redlock_locks::adopted::AdoptedLocks;
+use redlock_locks::entropy::{Entropy, SystemEntropy};
+use redlock_metrics::counters::Counters;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::probe::UpstreamIdentity;
 use super::rehearsals::{Findings, Rehearsals};
 use super::switches::{Company, Stage, Switches};
-use crate::command::adopt::{Adopt, Cause, ScriptDigest, ScriptTexts, shown};
-use crate::counters::Counters;
-use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{ADOPTED_PATTERNS, PEER_INTERVAL, PEERS, SCRIPT_LOOKUPS, SWITCH_CHECK_TIME};
-use redlock_locks::adopted::AdoptedLocks;
 
 /// The tag of a proxy whose locks have shadows.
 const SHADOWS: &str = "s0000000000000001";

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use redlock_adopt::Guard;
 
 use super::switches::Switches;
-use crate::command::adopt::Guard;
 use crate::limits::KNOWN_PERMISSIONS;
 use crate::relay::client::UpstreamLink;
 

@@ -13,21 +13,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use redlock_adopt::{Guard, KeyChange, LockCode, OnFree, shown};
+use redlock_locks::adopted::{Served, Unserved};
+use redlock_locks::coordinator::ClientPresence;
+use redlock_locks::entropy::{Entropy, SystemEntropy};
+use redlock_resp::{Reply, parse_integer};
 use tokio::time::{Instant, sleep};
 
 use super::Adoption;
-use super::guard::{self, Found};
+use super::guard::{
+    Found, {self},
+};
 use super::interceptor::elements_of;
 use super::run::{KeyOutcome, failure, on_primaries};
 use super::switches::{Pattern, Stage};
 use crate::command::CommandError;
-use crate::command::adopt::{Guard, KeyChange, LockCode, OnFree, shown};
-use crate::coordinator::ClientPresence;
-use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, PLACING_TRIES, UPSTREAM_HANG_TIME};
-use crate::protocol::{Reply, parse_integer};
 use crate::relay::client::UpstreamLink;
-use redlock_locks::adopted::{Served, Unserved};
 
 const NEEDS_UPSTREAM: &str = "UPSTREAMDOWN this pattern may have locks on the upstream, so its commands need that";
 const LOST_UPSTREAM: &str = "UPSTREAMDOWN this lock lives on the upstream; the command may have run";

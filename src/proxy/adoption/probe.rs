@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_adopt::{Adopt, Guard, ScriptDigest};
+use redlock_net::Conversation;
+use redlock_resp::Answer;
 use tokio::time::timeout;
 
 use super::guard::lifetime;
-use crate::command::adopt::{Adopt, Guard, ScriptDigest};
 use crate::config::Upstream;
 use crate::limits::{LISTED_LOCKS_BYTES, SWITCH_READ_TIME};
-use crate::net::Conversation;
-use crate::protocol::Answer;
 use crate::relay::{ConnectOptions, Line, Upstreams};
 
 pub(super) struct UpstreamProbe {

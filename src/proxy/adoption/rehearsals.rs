@@ -4,14 +4,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use redlock_adopt::limits::SCRIPT_BYTES;
+use redlock_adopt::{Adopt, Cause, LockCode, Refusals, ScriptDigest, ScriptTexts};
+use redlock_locks::adopted::AdoptedLocks;
+use redlock_locks::primary::MaxTtl;
+use redlock_resp::parse_integer;
 
-use crate::command::adopt::limits::SCRIPT_BYTES;
-use crate::command::adopt::{Adopt, Cause, LockCode, Refusals, ScriptDigest, ScriptTexts};
 use crate::command::{CommandError, glob};
 use crate::limits::UNSEEN_SCRIPTS;
-use crate::primary::MaxTtl;
-use crate::protocol::parse_integer;
-use redlock_locks::adopted::AdoptedLocks;
 
 pub(super) struct Rehearsals {
     locks: Arc<AdoptedLocks>,

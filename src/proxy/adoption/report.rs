@@ -1,15 +1,15 @@
 //! `RLOCKS ADOPTION [pattern [action]]`: what `redlock-proxy adopt` needs to know and to change.
 
 use bytes::Bytes;
+use redlock_adopt::{Cause, Refusals, Surveyed, Verdict};
+use redlock_resp::Reply;
 
-use super::Adoption;
-use super::guard;
 use super::peers::Peer;
 use super::rehearsals::Findings;
+use super::{Adoption, guard};
 use crate::command::CommandError;
-use crate::command::adopt::{Cause, Refusals, Surveyed, SwitchAction, SwitchChange, Verdict};
+use crate::command::adopt::{SwitchAction, SwitchChange};
 use crate::config::User;
-use crate::protocol::Reply;
 use crate::relay::client::UpstreamLink;
 
 /// Lists the relayed locks that `user` may inspect and, given a pattern, each proxy's setting and findings.

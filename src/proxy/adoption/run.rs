@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
+use redlock_adopt::{CountChange, DeferredWrite, KeyChange, LockCode, shown};
+use redlock_core::lock::Moment;
+use redlock_locks::adopted::{AdoptedLock, Served, Unserved};
+use redlock_locks::coordinator::{ClientPresence, Grant, NoQuorum};
+use redlock_resp::Reply;
 use tokio::sync::oneshot;
 
 use super::{Adoption, placing, watchdog};
 use crate::command::CommandError;
-use crate::command::adopt::{Adopted, CountChange, DeferredWrite, ExecElement, KeyChange, LockCode, shown};
-use crate::coordinator::{ClientPresence, Grant, NoQuorum};
-use crate::lock::Moment;
-use crate::protocol::Reply;
+use crate::command::adopt::{Adopted, ExecElement};
 use crate::relay::client::UpstreamLink;
-use redlock_locks::adopted::{AdoptedLock, Served, Unserved};
 
 /// The result of a request.
 pub(crate) enum Outcome {

@@ -1,9 +1,10 @@
 //! Inspects relayed requests, to cache their scripts and to find locks that could be adopted.
 
+use redlock_adopt::{Idiom, RelayedCall};
+use redlock_resp::Head;
+
 use super::Adoption;
-use crate::command::adopt::{Idiom, RelayedCall};
 use crate::limits::LOCK_SCRIPT_BYTES;
-use crate::protocol::Head;
 use crate::relay::client::{ConnectionView, Observe};
 
 impl Observe for Adoption {

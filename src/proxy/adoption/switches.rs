@@ -12,6 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
+use redlock_adopt::{Adopt, shown};
+use redlock_locks::adopted::AdoptedLocks;
+use redlock_locks::primary::MaxTtl;
+use redlock_metrics::counters::Counters;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -19,12 +23,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::claims::Claim;
 use super::marks::Mark;
 use super::probe::UpstreamProbe;
-use crate::command::adopt::{Adopt, shown};
 use crate::command::{CommandError, glob};
-use crate::counters::Counters;
 use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SWITCH_READ_TIME};
-use crate::primary::MaxTtl;
-use redlock_locks::adopted::AdoptedLocks;
 
 /// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,13 +6,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use redlock_adopt::{Idiom, ScriptDigest, shown};
+use redlock_resp::HASH_REMEDY;
 
 use super::Adoption;
 use crate::clients::Client;
 use crate::command::CommandError;
-use crate::command::adopt::{Idiom, ScriptDigest, shown};
 use crate::limits::ADOPTED_WARNINGS;
-use crate::protocol::HASH_REMEDY;
 use crate::relay::client::ReportWrite;
 use crate::telemetry::{may_log, text};
 

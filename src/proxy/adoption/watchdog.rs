@@ -8,14 +8,14 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, join_all};
+use redlock_adopt::{LockCode, Renewals, Watchdog, shown};
+use redlock_locks::coordinator::ClientPresence;
+use redlock_resp::Reply;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Adoption;
 use super::run::serve;
-use crate::command::adopt::{LockCode, Renewals, Watchdog, shown};
-use crate::coordinator::ClientPresence;
 use crate::limits::{WATCHDOG_RETRY_TIME, WATCHDOG_TIMEOUT};
-use crate::protocol::Reply;
 use crate::relay::client::UpstreamLink;
 
 /// Whether the caller still held a lock, which has then been renewed, or why that is undecided.

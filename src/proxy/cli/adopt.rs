@@ -8,13 +8,14 @@ mod upstream;
 use std::io;
 use std::time::Duration;
 
+use redlock_resp::Answer;
+
 use self::list::list;
 use self::switch::{clear, switch};
 use super::Exit;
 use super::args::AdoptAction;
 use super::failover::Proxies;
 use super::proxy::{Fields, Proxy, with_proxies};
-use crate::protocol::Answer;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

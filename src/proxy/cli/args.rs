@@ -5,13 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, value_parser};
-
-use crate::command::adopt;
-use crate::config::{Address, Flag, Sources, URL_VARIABLE};
-use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
-use crate::primary::health::Cause;
+use redlock_locks::set::health::Cause;
 
 pub use super::run::{ExtendArgs, LockArgs, RunArgs, UnlockArgs};
+use crate::config::{Address, Flag, Sources, URL_VARIABLE};
+use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
 
 const AFTER_HELP: &str = "\
 Every key of the configuration file can also be set by --set KEY=VALUE, or by the environment variable \
@@ -260,7 +258,7 @@ pub enum AdoptAction {
         #[command(flatten)]
         args: SwitchArgs,
         /// Switch although this cause was found; a refusal explains it
-        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = adopt::Cause::ALL.map(adopt::Cause::name))]
+        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = redlock_adopt::Cause::ALL.map(redlock_adopt::Cause::name))]
         accept: Vec<String>,
     },
     /// Delete the switch of a pattern that is no longer pending on any proxy

@@ -18,6 +18,7 @@ use std::process::{ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
 use std::{env, fmt, fs, io};
 
+use redlock_net::Inherited;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
 use tempfile::TempDir;
@@ -32,7 +33,6 @@ use tracing::{info, warn};
 use super::args::{DevArgs, ExecArgs, SettingsArgs};
 use super::{Exit, exec, log, print};
 use crate::config::{Address, Config, Problems};
-use crate::net::Inherited;
 use crate::server::{BindError, Server};
 use crate::telemetry;
 

@@ -3,13 +3,13 @@
 use std::io;
 use std::time::Duration;
 
+use redlock_net::resolve_ahead;
 use redlock_proxy_client::protocol::Rotation;
 use tokio::time::timeout;
 
 use super::proxy::{Proxy, Status};
 use crate::config::Endpoint;
 use crate::limits::PING_TIMEOUT;
-use crate::net::resolve_ahead;
 
 /// The proxies that the user has named, at least one.
 pub(super) struct Proxies {

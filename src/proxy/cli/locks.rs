@@ -3,9 +3,12 @@
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
-use std::io::{self, IsTerminal};
+use std::io::{
+    IsTerminal, {self},
+};
 use std::time::Duration;
 
+use redlock_resp::Answer;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -14,7 +17,6 @@ use super::failover::Proxies;
 use super::proxy::{Fields, Proxy, confirm, duration, name, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
 use crate::limits::LISTED_LOCKS;
-use crate::protocol::Answer;
 
 /// Timeout for listing locks, of which there may be many.
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);

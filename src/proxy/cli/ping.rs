@@ -4,10 +4,14 @@
 //! proxy does not fix a failed upstream. Any reply shows liveness, even an error: a proxy that demands a password is
 //! up. `--ready` and `--upstream` add further checks.
 
-use std::fmt::{self, Write as _};
+use std::fmt::{
+    Write as _, {self},
+};
 use std::io;
 
 use bytes::{Buf, BytesMut};
+use redlock_net::{Conversation, auth_command, connect};
+use redlock_resp::parse_integer;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
@@ -16,8 +20,6 @@ use super::failover::Proxies;
 use super::{Exit, log, print};
 use crate::config::Endpoint;
 use crate::limits::{LINE_BYTES, PING_TIMEOUT, PRIMARY_REPLY_BYTES};
-use crate::net::{Conversation, auth_command, connect};
-use crate::protocol::parse_integer;
 
 /// Runs `redlock-proxy ping`, a health check: prints `PONG`, or the error that the proxy replied with. Succeeds if any
 /// of the given proxies is healthy.

@@ -12,10 +12,15 @@
 //! or, with `--now`, for ending a set's wait, and confirms it. Both are safe to interrupt: progress is stored on the
 //! primaries, and the next run resumes from there.
 
-use std::io::{self, Write as _};
+use std::io::{
+    Write as _, {self},
+};
 use std::time::{Duration, Instant};
 use std::{env, fmt};
 
+use redlock_core::members::BEGIN_NOW;
+use redlock_locks::set::health::{Cause, Obstacle, RestartWait};
+use redlock_resp::{Answer, info_field};
 use tokio::time::sleep;
 
 use super::args::{ACCEPTABLE, PrimariesAction, PrimariesArgs};
@@ -24,9 +29,6 @@ use super::proxy::{Proxy, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
 use crate::config::{Address, Endpoint};
 use crate::limits::{PING_TIMEOUT, REHEARSAL_TIMEOUT};
-use crate::primary::health::{Cause, Obstacle, RestartWait};
-use crate::primary::members::BEGIN_NOW;
-use crate::protocol::{Answer, info_field};
 
 /// It lacks the prefix `REDLOCK_PROXY_`, under which a proxy rejects unknown names.
 const ACCEPT_VARIABLE: &str = "REDLOCK_ACCEPT";

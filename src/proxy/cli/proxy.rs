@@ -1,11 +1,16 @@
 //! A client connection to a running proxy, and output helpers, for the subcommands that query one.
 
 use std::ffi::OsStr;
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{
+    BufRead, IsTerminal, Write, {self},
+};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_net::files::affects_layout;
+use redlock_net::{Conversation, connect};
+use redlock_resp::{Answer, ReplyError, encode_request};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
@@ -13,10 +18,7 @@ use super::args::ProxiesArgs;
 use super::failover::Proxies;
 use super::{Exit, log, print};
 use crate::config::Endpoint;
-use crate::files::affects_layout;
 use crate::limits::{LISTED_LOCKS_BYTES, PING_TIMEOUT};
-use crate::net::{Conversation, connect};
-use crate::protocol::{Answer, ReplyError, encode_request};
 
 /// Maximum nesting depth of a reply.
 pub(super) const MAX_DEPTH: usize = 8;

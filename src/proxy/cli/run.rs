@@ -34,6 +34,7 @@ use std::path::Path;
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
+use redlock_core::backoff::Backoff;
 use redlock_proxy_client::protocol::{JobTimes, Moment};
 use rustix::process::{Pid, Signal, WaitOptions, getpgrp, getpid, kill_process, wait};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -49,7 +50,6 @@ pub use self::steps::{ExtendArgs, LockArgs, UnlockArgs};
 pub(super) use self::steps::{extend, lock, unlock};
 use super::args::ExecArgs;
 use super::{Exit, exec, log};
-use crate::backoff::Backoff;
 use crate::limits::{RUN_CATCH_UP, RUN_POLL_INTERVAL, RUN_RELEASE_TIMEOUT};
 
 /// How the `redlock-proxy run` process exits: with a status code or by a signal.

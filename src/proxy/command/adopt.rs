@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-pub use redlock_adopt::*;
+use redlock_adopt::{Evaluated, KeyChange, LockCode, Renewals};
+use redlock_core::lock::Resource;
+use redlock_resp::{NextWord, Words};
 
 use super::relayed::KeyPositions;
 use super::{CommandError, Resources, integer};
-use crate::lock::Resource;
-use crate::protocol::{NextWord, Words};
 
 /// Maximum length in bytes of a word that is read while a request is searched for keys, other than a key itself: the
 /// command name, a `numkeys` count, or a keyword such as `STREAMS`.

@@ -1,12 +1,12 @@
 //! `RBREAK key holder`: forcibly release another client's lock.
 
 use bytes::Bytes;
+use redlock_core::lock::{Resource, fingerprint};
+use redlock_resp::Reply;
 
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, CommandLimits};
 use crate::limits::HOLDER_DIGITS;
-use crate::lock::{Resource, fingerprint};
-use crate::protocol::Reply;
 
 /// `RBREAK key holder`
 ///

@@ -12,7 +12,7 @@
 //! and Dragonfly 1.40. An unknown command is assumed to leave state and to have its first argument as its only key. At
 //! worst, a newer command therefore causes an unnecessary disconnect, never a silent loss of state.
 
-use crate::protocol::{Head, Version};
+use redlock_resp::{Head, Version};
 
 /// How a request that is relayed to the upstream affects its connection: the replies to expect, the state that it
 /// leaves, and its category. All three come from one lookup in the command table.

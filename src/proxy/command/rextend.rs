@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_core::lock::{Resource, Token, Ttl, Validity};
+use redlock_resp::Reply;
 
 use super::rlock::SESSION;
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, Binding, CommandError, CommandLimits, integer};
 use crate::limits::MAX_TTL_MS;
-use crate::lock::{Resource, Token, Ttl, Validity};
-use crate::protocol::Reply;
 
 /// `REXTEND key token ttl [WITHIN ms | WAIT ms] [SESSION [NOTIFY]]`
 ///

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_core::lock::{InspectTally, InspectVote, LockMode, LockState, NodeId, Resource, Token, fingerprint};
+use redlock_resp::Reply;
 
 use super::table::{Action, Argument, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, CommandLimits};
-use crate::lock::{InspectTally, InspectVote, LockMode, LockState, NodeId, Resource, Token, fingerprint};
-use crate::protocol::Reply;
 
 /// `RINSPECT key`
 ///

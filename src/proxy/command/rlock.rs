@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use redlock_core::lock::{LockKind, Owner, Permits, Resource, Token, Ttl, Validity};
+use redlock_resp::{Reply, encode_push};
 
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, Binding, CommandError, CommandLimits, Options, integer};
-use crate::lock::{LockKind, Owner, Permits, Resource, Token, Ttl, Validity};
-use crate::protocol::{Reply, encode_push};
 
 /// `RLOCK key ttl [OWNER name] [WAIT milliseconds] [FENCE | SHARED | PERMITS count] [SESSION [NOTIFY]]`
 ///

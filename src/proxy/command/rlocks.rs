@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_core::lock::{LockMode, Resource, Token, fingerprint};
+use redlock_resp::Reply;
 
 use super::rinspect::{incomplete, millis, mode_word, number, text, word};
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, CommandLimits, glob, integer};
 use crate::limits::{LISTED_LOCKS, LISTED_LOCKS_DEFAULT};
-use crate::lock::{LockMode, Resource, Token, fingerprint};
-use crate::protocol::Reply;
 
 /// `RLOCKS [MATCH pattern] [COUNT n] [OWNER pattern] [DETAILS]`
 ///

@@ -2,11 +2,11 @@
 //! restart, change the members of the set, or start the set.
 
 use bytes::Bytes;
+use redlock_resp::Reply;
 
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, LockCommand};
 use crate::limits::{MEMBER_NAME_BYTES, PRIMARIES};
-use crate::protocol::Reply;
 
 /// A parsed `RPRIMARIES APPLY` or `RPRIMARIES BEGIN`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use redlock_core::lock::{Resource, Token};
+use redlock_resp::Reply;
 
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, CommandLimits};
-use crate::lock::{Resource, Token};
-use crate::protocol::Reply;
 
 /// `RUNLOCK key token`
 ///

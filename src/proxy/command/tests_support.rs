@@ -1,9 +1,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_core::lock::{Drift, Ttl};
 
 use super::CommandLimits;
-use crate::lock::{Drift, Ttl};
 
 /// Returns the limits on lock commands' arguments that the default configuration sets.
 pub(super) fn limits() -> CommandLimits {

@@ -4,12 +4,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use redlock_adopt::{Adopt, Form, ScriptDigest};
+use redlock_net::files::{parse_boolean, quote};
+
 use super::keys;
 use super::keys::{Texts, Typed};
 use super::raw::Raw;
 use super::read::{Values, text};
-use crate::command::adopt::{Adopt, Form, ScriptDigest};
-use crate::files::{parse_boolean, quote};
 
 impl Values {
     /// Reads `adopt`, `adopt_pending` and `adopt_scripts`. Returns `None` if there are no patterns.

@@ -1,9 +1,10 @@
 //! The limits for a client's requests.
 
+use redlock_locks::primary::MaxTtl;
+use redlock_resp::RequestLimits;
+
 use super::{Config, Limits};
 use crate::command::CommandLimits;
-use crate::primary::MaxTtl;
-use crate::protocol::RequestLimits;
 use crate::router::SessionMode;
 
 /// The limits for the arguments of lock commands. The longest ttl also depends on what the primaries store.

@@ -1,9 +1,9 @@
 //! Derives the plain settings of the lower crates from the configuration.
 
 use redlock_locks::settings::{LockLimits, PrimariesConfig};
+use redlock_net::ListenAddress;
 
 use super::{Config, Limits, Listen};
-use crate::net::ListenAddress;
 
 impl From<&Config> for PrimariesConfig {
     fn from(config: &Config) -> Self {

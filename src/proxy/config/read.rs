@@ -15,6 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use redlock_core::members::is_set_name;
+use redlock_net::files::{parse_boolean, quote};
 
 use super::error::{Finding, Location, redact_key};
 use super::keys::{Boolean, Choice, Integer, Key, Typed, share};
@@ -22,7 +23,6 @@ use super::raw::{PathStep, Raw};
 use super::servers::split_addresses;
 use super::settings::{Given, GivenValues, Origin, Shown, named};
 use super::{PasswordFile, Secret, keys};
-use crate::files::{parse_boolean, quote};
 use crate::limits::{
     CLOCK_DRIFT_PPM, CLOCK_DRIFT_PPM_DEFAULT, KEY_PREFIX_BYTES, LOG_LEVEL_DEFAULT, SET_NAME_DEFAULT, USER_TIMEOUT_MS,
 };

@@ -10,16 +10,16 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use redlock_core::members::is_member_name;
+use redlock_net::files::quote;
+use redlock_net::stray_character;
+use redlock_net::tls::{ClientFiles, ClientTls, FieldValue, FileError, Files, ServerFiles, ServerTls, Tls, TlsFields};
 
 use super::error::Finding;
 use super::raw::{PathStep, Raw};
 use super::read::{ListEntry, Values, boolean, integer, listed, mapping, quotable, secret, text};
 use super::settings::{Given, Origin, Shown, named};
 use super::{Address, Endpoint, Key, Listen, PrimaryAddress, Secret, SentinelService, Upstream, keys};
-use crate::files::quote;
 use crate::limits::{LISTEN_DEFAULT, LISTENERS, PRIMARIES, UPSTREAM_SERVERS};
-use crate::net::stray_character;
-use crate::tls::{ClientFiles, ClientTls, FieldValue, FileError, Files, ServerFiles, ServerTls, Tls, TlsFields};
 
 /// Returns an error message if `one` and `other` are the same server or have the same name. `path` locates
 /// `other` in the configuration.

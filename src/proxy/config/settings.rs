@@ -12,12 +12,13 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use redlock_net::files::{quote, read_text};
+
 use super::error::{Finding, Location, one_line, redact_key, unknown_key, unknown_variable};
 use super::keys::{KEYS, Key, URL_VARIABLE, VARIABLE_PREFIX};
 use super::raw::{PathStep, Raw, substitute, unusual_whitespace};
 use super::servers::client_lines;
 use super::{Address, Endpoint, Secret, raw};
-use crate::files::{quote, read_text};
 
 /// One value given on the command line.
 #[derive(Debug, Clone)]

@@ -6,12 +6,13 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
+use redlock_net::files::quote;
+
 use super::adopt::pattern_warning;
 use super::raw::{PathStep, Raw};
 use super::read::{ListEntry, Values, boolean, listed, secret, text};
 use super::settings::named;
 use super::{Secret, keys};
-use crate::files::quote;
 use crate::limits::{USER_NAME_BYTES, USER_PATTERNS, USERS};
 use crate::router::{ProxyPassword, Rights};
 

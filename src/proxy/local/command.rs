@@ -9,11 +9,11 @@
 //! entries are needed only when `COMMAND INFO` names commands of both.
 
 use bytes::{Bytes, BytesMut};
+use redlock_resp::{Reply, ReplyScanner, Version, encode_request, parse_integer};
 
 use super::{Refusal, bulk};
 use crate::command::table::{Action, Argument, ArgumentKind, COMMANDS, Entry, Keys, LocalCommand};
 use crate::command::{CommandError, glob, integer, table};
-use crate::protocol::{Reply, ReplyScanner, Version, encode_request, parse_integer};
 use crate::router::LocalRequest;
 
 /// The reply to `COMMAND`: the details of every command that the proxy implements.

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use redlock_core::lock::Moment;
+use redlock_resp::{Reply, Version};
 
 use super::{PROXY_VERSION, REDIS_VERSION, Refusal, ServerView, bulk};
 use crate::clients::{Client, Registration, protocol_number};
 use crate::command::{CommandError, integer, printable};
 use crate::config::{DEFAULT_USER, User, Users};
-use crate::lock::Moment;
-use crate::protocol::{Reply, Version};
 use crate::router::{Denied, ProxyPassword, Rights, SessionMode};
 
 /// The state of a client connection: its identity, protocol version and user.

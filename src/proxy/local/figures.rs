@@ -1,10 +1,11 @@
 //! Tables of the values that `INFO` and the metrics endpoint compute on demand, with their names and help texts.
 //!
-//! Values that are counted as events happen are in [`Counters::TABLE`](crate::counters::Counters::TABLE) instead.
+//! Values that are counted as events happen are in [`Counters::TABLE`](redlock_metrics::counters::Counters::TABLE) instead.
+
+use redlock_locks::set::PrimarySnapshot;
+use redlock_metrics::counters::MetricKind;
 
 use super::{PROXY_VERSION, ServerView, Snapshot, UpstreamState};
-use crate::counters::MetricKind;
-use crate::primary::PrimarySnapshot;
 
 /// A proxy-wide statistic for `INFO` and the metrics, which is computed from the proxy's state when it is requested.
 #[derive(Clone, Copy)]

@@ -7,14 +7,14 @@
 use std::fmt::{Display, Write};
 
 use bytes::Bytes;
+use redlock_core::members::SetWait;
+use redlock_locks::set::PrimarySnapshot;
+use redlock_metrics::counters::Counters;
+use redlock_resp::Reply;
 
 use super::figures::{DESCRIPTOR_LIMIT, PRIMARY_STATS, STATS, Stat, Value};
 use super::{PROXY_VERSION, REDIS_VERSION, ServerView, bulk};
 use crate::command::glob;
-use crate::counters::Counters;
-use crate::primary::PrimarySnapshot;
-use crate::primary::members::SetWait;
-use crate::protocol::Reply;
 
 const MAY_BLOCK: &str = "if a replica falls silent, this Dragonfly blocks all locks for its replication_timeout; \
                          remove its replicas, or make sure of --replication_timeout=300";

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use redlock_resp::Version;
 
 use super::tests_support::{Fixture, error};
 use super::*;
 use crate::command::table;
-use crate::protocol::Version;
 use crate::router::SessionMode;
 
 #[test]

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use redlock_core::lock::{Drift, Moment, Quorum, Ttl};
+use redlock_locks::primary::PrimaryState;
+use redlock_locks::set::PrimarySnapshot;
+use redlock_metrics::counters::Counters;
+use redlock_metrics::latency::Latency;
+use redlock_resp::{Reply, Request};
 
 use super::{Connection, LocalAnswer, ServerView, Snapshot, answer};
 use crate::clients::Clients;
 use crate::command::CommandLimits;
 use crate::config::{Limits, Secret, Users};
-use crate::counters::Counters;
-use crate::latency::Latency;
-use crate::lock::{Drift, Moment, Quorum, Ttl};
-use crate::primary::{PrimarySnapshot, PrimaryState};
-use crate::protocol::{Reply, Request};
 use crate::router::{Route, route};
 
 pub(super) struct Fixture {

@@ -36,6 +36,8 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
+use redlock_metrics::counters::Counters;
+use redlock_resp::{ProtocolError, Reply, RequestDelimiter, Version};
 use tokio::io::Interest;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -56,9 +58,7 @@ use self::replies::ReplyBuffer;
 pub(crate) use self::requests::RelayStep;
 use crate::command::CommandError;
 use crate::config::{CurrentLimits, Limits};
-use crate::counters::Counters;
 use crate::local::Connection;
-use crate::protocol::{ProtocolError, Reply, RequestDelimiter, Version};
 use crate::relay::{
     ConfiguredPassword, ConnectOptions, Credentials, Line, Lines, MonitorFilter, OpenError, Opened, Opening, Upstreams,
 };

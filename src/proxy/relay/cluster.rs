@@ -7,11 +7,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use redlock_adopt::Adopt;
+use redlock_metrics::counters::Counters;
+use redlock_net::Conversation;
+use redlock_resp::Answer;
+
 use super::dial;
-use crate::command::adopt::Adopt;
-use crate::counters::Counters;
-use crate::net::Conversation;
-use crate::protocol::Answer;
 
 /// Warns if the upstream is a Redis Cluster node, since cluster clients would then bypass the proxy with their locks.
 /// Detects this from the reply to `HELLO`, which needs no ACL permission.

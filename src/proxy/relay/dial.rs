@@ -4,6 +4,9 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use redlock_net::tls::plain_hint;
+use redlock_net::{Conversation, auth_command, connect};
+use redlock_resp::{Answer, Version};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::sharing::monitors::record_internal;
@@ -11,9 +14,6 @@ use super::{Attachment, AuthRequirement, Line};
 use crate::command::printable;
 use crate::config::{Address, DEFAULT_USER, Endpoint, Tcp};
 use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
-use crate::net::{Conversation, auth_command, connect};
-use crate::protocol::{Answer, Version};
-use crate::tls::plain_hint;
 
 /// Client settings that the handshake replays on a new connection. The client made them on an earlier connection, or
 /// while the upstream was unreachable.

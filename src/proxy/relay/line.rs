@@ -14,6 +14,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use redlock_net::{Socket, Transport};
+use redlock_resp::{Extent, Head};
 use tokio::io::Interest;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -26,8 +28,6 @@ use crate::command::{Durability, Effect, LeftState, Relayed, Topic};
 use crate::limits::{
     DEDICATED_IDLE_TIMEOUT, HANDSHAKE_BYTES, HANDSHAKE_IDLE_TIMEOUT, SHARED_LARGE_BYTES, SHARED_PROBE_REQUESTS,
 };
-use crate::net::{Socket, Transport};
-use crate::protocol::{Extent, Head};
 
 /// A client's connection to the upstream. Like a [`Socket`], it is non-blocking: wait for readiness, try the operation,
 /// and handle `WouldBlock`.

@@ -17,6 +17,9 @@ use std::time::Duration;
 use dashmap::DashMap;
 use futures_util::future::join_all;
 use futures_util::task::AtomicWaker;
+use redlock_net::sentinel::Report;
+use redlock_net::{Conversation, discovery, is_own_address};
+use redlock_resp::Answer;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -24,10 +27,6 @@ use super::dial::{ConnectOptions, OpenError, sanitize};
 use super::sharing::restarts::UpstreamRun;
 use super::{AuthRequirement, Upstreams, dial};
 use crate::config::{Address, Endpoint, SentinelService, Upstream};
-use crate::net::discovery;
-use crate::net::sentinel::Report;
-use crate::net::{Conversation, is_own_address};
-use crate::protocol::Answer;
 
 /// The currently selected upstream.
 #[derive(Debug, Clone)]

@@ -3,12 +3,12 @@
 mod learned;
 
 use bytes::Bytes;
+use redlock_resp::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
 use crate::config::{Address, Secret};
-use crate::protocol::Version;
 
 async fn listener() -> (TcpListener, u16) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

@@ -3,9 +3,10 @@
 //! The check is a pure function of a user's rights and a parsed command. It runs for every lock command, so it
 //! allocates only to build a refusal. Commands that are relayed to the upstream are not checked.
 
-use crate::command::adopt::{LockCode, shown};
+use redlock_adopt::{LockCode, shown};
+use redlock_core::lock::Resource;
+
 use crate::command::{CommandError, LockCommand, MembersChange, glob};
-use crate::lock::Resource;
 
 /// What one user may do. The rights are independent: none implies another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

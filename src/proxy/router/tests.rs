@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use redlock_core::lock::{Drift, Ttl};
+use redlock_resp::{Peeked, RequestDelimiter};
 
 use super::*;
-use crate::lock::{Drift, Ttl};
-use crate::protocol::{Peeked, RequestDelimiter};
 
 fn limits() -> CommandLimits {
     let max_ttl = Ttl::from_millis(60_000).expect("in range");

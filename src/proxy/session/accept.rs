@@ -8,6 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use redlock_net::tls::{Failure, ServerTls};
+use redlock_net::{Listener, Peer, Socket};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -17,10 +19,7 @@ use super::closing::discard;
 use super::in_order::{InOrder, Lobby};
 use super::protection::Origin;
 use crate::config::Listen;
-use crate::limits::LOG_INTERVAL;
-use crate::limits::{ACCEPT_BACKOFF, HANDSHAKE, LINGERING_CLOSE, LINGERING_REJECTIONS, TLS_HANDSHAKE};
-use crate::net::{Listener, Peer, Socket};
-use crate::tls::{Failure, ServerTls};
+use crate::limits::{ACCEPT_BACKOFF, HANDSHAKE, LINGERING_CLOSE, LINGERING_REJECTIONS, LOG_INTERVAL, TLS_HANDSHAKE};
 
 const REJECTION: &[u8] = b"-ERR max number of clients reached\r\n";
 

@@ -15,16 +15,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use redlock_core::lock::Moment;
+use redlock_locks::coordinator::Grant;
+use redlock_net::Socket;
 use tokio::io::Interest;
 use tokio::time::{Instant, timeout};
 
 use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
 use super::{Service, Session, UpstreamRelay};
-use crate::coordinator::Grant;
 use crate::limits::{DRAIN_FIRST_COMMAND, DRAIN_QUIET, LINGERING_CLOSE};
-use crate::lock::Moment;
-use crate::net::Socket;
 use crate::stream::ClientStage;
 
 /// Size of the buffer into which discarded input is read.

@@ -12,24 +12,26 @@ use std::time::Duration;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-
-use super::operators::listing;
-use super::operators::{apply_primaries, break_lock};
-use super::reply_queue::{ReplyId, Settled, Timed, Turn};
-use super::session_locks::{LockOp, LockSlots};
-use super::{Service, operators};
-use crate::adoption::{self, AdoptedReply, Outcome, guard};
-use crate::command::adopt::{Adopted, KeyChange};
-use crate::command::{LockCommand, Options, Rbreak, Resources, Rextend, Rlock, Rmextend, Rmlock, Rmunlock, Runlock};
-use crate::config::User;
-use crate::coordinator::{
+use redlock_adopt::KeyChange;
+use redlock_core::lock::{Moment, Resource, Ttl, Validity, record_of};
+use redlock_locks::coordinator::{
     AcquireRequest, Acquired, ClientPresence, Coordinator, Extended, ExtendedSeveral, Extension, Grant, LockSession,
     NoQuorum, Released, ReleasedSeveral, ReserveError, Retry, Within,
 };
-use crate::latency::{Durations, Histogram};
+use redlock_metrics::latency::{Durations, Histogram};
+use redlock_resp::Reply;
+
+use super::operators::{apply_primaries, break_lock, listing};
+use super::reply_queue::{ReplyId, Settled, Timed, Turn};
+use super::session_locks::{LockOp, LockSlots};
+use super::{Service, operators};
+use crate::adoption::{
+    AdoptedReply, Outcome, guard, {self},
+};
+use crate::command::adopt::Adopted;
+use crate::command::{LockCommand, Options, Rbreak, Resources, Rextend, Rlock, Rmextend, Rmlock, Rmunlock, Runlock};
+use crate::config::User;
 use crate::local::Connection;
-use crate::lock::{Moment, Resource, Ttl, Validity, record_of};
-use crate::protocol::Reply;
 use crate::relay::client::UpstreamLink;
 
 /// A lock command that has been read and has not started.

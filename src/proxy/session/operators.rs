@@ -10,19 +10,19 @@ mod objections;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use redlock_adopt::shown;
+use redlock_locks::coordinator::{ClientPresence, Coordinator, Released};
+use redlock_locks::set::Applied;
+use redlock_locks::set::health::{Cause, Obstacle};
+use redlock_resp::Reply;
+
 pub(super) use self::objections::Objections;
 use super::Service;
 use super::lock_commands::no_quorum_reply;
 use crate::adoption::guard;
-use crate::command::adopt::shown;
-use crate::command::{ApplyPrimaries, HeldLock, MembersChange, Rbreak};
-use crate::command::{FoundLock, Rinspect};
+use crate::command::{ApplyPrimaries, FoundLock, HeldLock, MembersChange, Rbreak, Rinspect};
 use crate::config::User;
-use crate::coordinator::{ClientPresence, Coordinator, Released};
 use crate::limits::PLAN_LISTED_LOCKS;
-use crate::primary::Applied;
-use crate::primary::health::{Cause, Obstacle};
-use crate::protocol::Reply;
 use crate::relay::client::UpstreamLink;
 use crate::telemetry::text;
 

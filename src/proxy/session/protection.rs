@@ -10,10 +10,11 @@
 //! As in Redis, a refused client gets `DENIED` and is disconnected, and an admitted one stays so. The error answers the
 //! first request, because some libraries discard a reply that they have not asked for.
 
+use redlock_net::Peer;
+use redlock_resp::Reply;
+
 use super::{Service, Session};
 use crate::config::{Listen, UpstreamDown};
-use crate::net::Peer;
-use crate::protocol::Reply;
 use crate::relay::{AuthRequirement, Upstreams};
 use crate::stream::ClientStage;
 

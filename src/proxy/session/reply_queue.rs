@@ -17,11 +17,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, BytesMut};
+use redlock_core::lock::Moment;
+use redlock_resp::{Reply, Version};
 use tokio::sync::oneshot;
 
 use crate::limits::{OUTPUT_CHUNK_BYTES, RETAINED_BUFFER_BYTES};
-use crate::lock::Moment;
-use crate::protocol::{Reply, Version};
 
 /// A reply whose content depends on when it is written, because it reports how long a lock remains valid.
 pub(super) trait Timed {

@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use redlock_adopt::KeyChange;
+use redlock_core::lock::Moment;
+use redlock_locks::coordinator::{Coordinator, Grant, LockSession, LockSlot, Loss, ReserveError};
+use redlock_resp::{Reply, Version};
 use tokio::time::Instant;
 
 use super::Session;
 use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
-use crate::command::adopt::KeyChange;
 use crate::command::{Binding, LockCommand, Rlock};
-use crate::coordinator::{Coordinator, Grant, LockSession, LockSlot, Loss, ReserveError};
-use crate::lock::Moment;
-use crate::protocol::{Reply, Version};
 use crate::stream::ClientStage;
 
 /// The session locks of one client.

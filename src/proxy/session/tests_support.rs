@@ -12,21 +12,22 @@ use tokio::task::JoinHandle;
 
 mod settings;
 
-use super::{ServerInfo, Service, accept_loop};
-use crate::clock::Clock;
-use crate::config::{Address, Config};
-use crate::coordinator::{Coordinator, QueueLimits, Rules, SessionRules};
-use crate::counters::Counters;
-use crate::drain::Drain;
-use crate::entropy::SystemEntropy;
-use crate::local::Snapshot;
-use crate::lock::{
+use redlock_core::lock::{
     AcquireVote, ExtendVote, Holder, InspectVote, Moment, PermitsVote, RaiseVote, ReadersVote, RecordCheck,
     ReleaseVote, RepairStep, RepairVote, Resource, TakeOverVote, Token, WatchVote,
 };
-use crate::net::Listener;
-use crate::primary::operation::{Acquire, Extend, Release, TakeOver};
-use crate::primary::{LockNode, MaxTtl, NoVoteReason, Operation, Ticket, Vote, WallClock};
+use redlock_locks::clock::Clock;
+use redlock_locks::coordinator::{Coordinator, QueueLimits, Rules, SessionRules};
+use redlock_locks::entropy::SystemEntropy;
+use redlock_locks::primary::operation::{Acquire, Extend, Release, TakeOver};
+use redlock_locks::primary::{LockNode, MaxTtl, NoVoteReason, Operation, Ticket, Vote, WallClock};
+use redlock_metrics::counters::Counters;
+use redlock_net::Listener;
+
+use super::{ServerInfo, Service, accept_loop};
+use crate::config::{Address, Config};
+use crate::drain::Drain;
+use crate::local::Snapshot;
 
 /// Timeout for expected events. Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::lock::Moment;
+use redlock_core::lock::Moment;
 
 /// Buffered reads within this time share a timestamp, which bounds the memory.
 const RESOLUTION: Duration = Duration::from_millis(5);

@@ -2,19 +2,20 @@
 //!
 //! The input is a client's byte stream, as for `request`. Each request in it is routed as a session would route it.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
-use redlock_proxy::command::table::{self, Action, Keys};
+use redlock_core::lock::{Drift, RESERVED_PREFIX, Resource, Ttl};
+use redlock_proxy::command::table::{
+    Action, Keys, {self},
+};
 use redlock_proxy::command::{
     CommandError, CommandLimits, LockCommand, Options, Rbreak, Rextend, Rinspect, Rlock, Rlocks, Rmextend, Rmlock,
     Rmunlock, Runlock,
 };
 use redlock_proxy::limits::{KEYS_PER_COMMAND, OWNER_BYTES, SESSION_TTL_MS};
-use redlock_proxy::lock::{Drift, RESERVED_PREFIX, Resource, Ttl};
-use redlock_proxy::protocol::{
-    Peeked, Reply, Request, RequestDecoder, RequestDelimiter, RequestLimits, Version, encode_request,
-};
 use redlock_proxy::router::{Destination, ProxyPassword, Route, SessionMode, destination, needs_another_word, route};
-use std::time::Duration;
+use redlock_resp::{Peeked, Reply, Request, RequestDecoder, RequestDelimiter, RequestLimits, Version, encode_request};
 
 const LIMITS: RequestLimits =
     RequestLimits { elements: 1_024, bulk_bytes: 1_048_576, request_bytes: 1_048_576, unauthenticated: false };

@@ -8,8 +8,8 @@
 //! number range. A counter is a digit: 4 is the largest number so far, and lower and higher digits are smaller and
 //! larger numbers. No digit means no counter.
 
+use redlock_core::lock::{CounterBefore, Fence, FenceNumber, FenceStep, NodeId, NodeSet, Quorum, RecordCheck};
 use redlock_proxy::limits::FENCE_RETRIES;
-use redlock_proxy::lock::{CounterBefore, Fence, FenceNumber, FenceStep, NodeId, NodeSet, Quorum, RecordCheck};
 
 use crate::script::Script;
 

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
+use redlock_adopt::{Adopt, Consulted, Evaluated, HeldKey, KeyChange, ScriptTexts};
 use redlock_proxy::command::CommandError;
-use redlock_proxy::command::adopt::{Adopt, Consulted, Evaluated, HeldKey, KeyChange, ScriptTexts, Touch, touches};
+use redlock_proxy::command::adopt::{Touch, touches};
 use redlock_proxy::limits::{SCRIPT_BYTES, SCRIPT_STEP_BYTES, SCRIPT_STEPS};
-use redlock_proxy::protocol::{Peeked, RequestDelimiter, Version, encode_request};
+use redlock_resp::{Peeked, RequestDelimiter, Version, encode_request};
 
 /// The `EVAL` arguments after the script: the key count, three keys (a lock, an ordinary key, a second lock), a lock
 /// value and a TTL.

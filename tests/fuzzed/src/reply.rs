@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use redis_protocol::{resp2, resp3};
-use redlock_proxy::protocol::{Answer, AnswerReader, ReplyError, ReplyScanner};
+use redlock_resp::{Answer, AnswerReader, ReplyError, ReplyScanner};
 
 use crate::grammar::{ParseError, first_reply};
 use crate::pieces::{Cut, cuts};

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use redlock_proxy::limits::{PROTOCOL_BULK_BYTES, PROTOCOL_ELEMENTS};
-use redlock_proxy::protocol::{
+use redlock_resp::{
     Advance, Head, Peeked, ProtocolError, RequestDecoder, RequestDelimiter, RequestLimits, encode_request,
 };
 

@@ -3,7 +3,7 @@
 //! A script begins with two digits: the number of primaries and the size of a quorum. A letter that concerns a primary
 //! is followed by its zero-based index. Whitespace and invalid input are skipped.
 
-use redlock_proxy::lock::{NodeId, Quorum};
+use redlock_core::lock::{NodeId, Quorum};
 
 /// A cursor over fuzz input that encodes, as letters and digits, the primaries' votes and other events of one lock
 /// operation.

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
+use redlock_adopt::{Adopt, HeldKey, KeyChange, ScriptDigest, ScriptTexts};
 use redlock_proxy::command::CommandError;
-use redlock_proxy::command::adopt::{Adopt, HeldKey, KeyChange, ScriptDigest, ScriptTexts};
-use redlock_proxy::protocol::Version;
+use redlock_resp::Version;
 use support::{ByteClient, Feature, Kind, LockState, Proxy, Server, ServerOptions, Value, eventually};
 
 use super::{Front, adopting, lock, take, with_drawn_settings, with_long_locks};

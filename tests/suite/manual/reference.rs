@@ -8,9 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use redlock_core::members::Distrust;
+use redlock_locks::primary::{EvictionPolicy, NoVoteReason, QuarantineReason};
 use redlock_proxy::config::KEYS;
-use redlock_proxy::primary::members::Distrust;
-use redlock_proxy::primary::{EvictionPolicy, NoVoteReason, QuarantineReason};
 use support::{Kind, Value};
 
 use super::page::{Page, ROOT};

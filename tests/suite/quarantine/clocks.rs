@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use redlock_proxy::clock::{Clock, Machine};
-use redlock_proxy::lock::{Moment, Resource, Token, Ttl};
-use redlock_proxy::primary::operation::Acquire;
+use redlock_core::lock::{Moment, Resource, Token, Ttl};
+use redlock_locks::clock::{Clock, Machine};
+use redlock_locks::primary::operation::Acquire;
 use support::{Fault, Fleet, Kind, Relay, Server, ServerOptions, Value, WallClock, eventually, unique_key};
 
 use super::{MARKER, Quarantine, state};

@@ -1,8 +1,8 @@
 //! By default a refill touches only keys that it can show to be locks.
 
 use futures_util::future::join_all;
-use redlock_proxy::entropy::{Entropy as _, SystemEntropy};
-use redlock_proxy::lock::{Owner, Token};
+use redlock_core::lock::{Owner, Token};
+use redlock_locks::entropy::{Entropy as _, SystemEntropy};
 use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value};
 
 use super::{DAY, HOUR, options, refilled, wait_for_status};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use futures_util::future::join_all;
-use redlock_proxy::primary::scripts::REPAIR_MANY;
+use redlock_locks::primary::scripts::REPAIR_MANY;
 use support::{Direction, Fault, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually};
 
 use super::{TTL, key_of};

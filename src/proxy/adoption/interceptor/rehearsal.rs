@@ -1,14 +1,15 @@
 //! Watches the requests on pending keys, which are relayed byte for byte, for what adoption would refuse.
 
 use bytes::Bytes;
+use redlock_adopt::{Cause, LockCode, ScriptDigest, shown};
+use redlock_resp::{Head, Reply};
 
 use super::transaction::{TAKEN_ALONE, WATCHED_ALONE, transaction_error};
 use super::{Interceptor, words_in};
 use crate::adoption::Adoption;
 use crate::command::CommandError;
-use crate::command::adopt::{Cause, LockCode, ScriptDigest, Touch, shown, touches};
+use crate::command::adopt::{Touch, touches};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES};
-use crate::protocol::{Head, Reply};
 use crate::relay::client::mode::ConnectionState;
 use crate::relay::client::{ConnectionView, Verdict};
 

@@ -10,12 +10,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use redlock_adopt::{LockCode, shown};
+use redlock_resp::{Head, Reply};
 
 use super::{Interceptor, run, run_standalone};
 use crate::command::CommandError;
-use crate::command::adopt::{Adopted, ExecElement, LockCode, shown};
+use crate::command::adopt::{Adopted, ExecElement};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES};
-use crate::protocol::{Head, Reply};
 use crate::relay::client::{ABORTED, Action, ConnectionView, Verdict};
 
 pub(super) const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";

@@ -2,15 +2,16 @@
 
 use std::io;
 
+use redlock_core::lock::Ttl;
+use redlock_net::files::quote;
+use redlock_resp::Answer;
+
 use super::upstream::show_scripts;
 use super::{entries, report};
 use crate::cli::failover::Proxies;
 use crate::cli::proxy::{Fields, duration, printable, table};
 use crate::cli::{Exit, print};
-use crate::files::quote;
 use crate::limits::ADOPTED_MARGIN_MAX_MS;
-use crate::lock::Ttl;
-use crate::protocol::Answer;
 
 pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
     show_scripts(proxies).await?;

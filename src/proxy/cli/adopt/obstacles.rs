@@ -1,8 +1,9 @@
 //! Explains why a proxy's answer to a roll call prevents a switch.
 
+use redlock_adopt::Cause;
+use redlock_resp::Answer;
+
 use crate::cli::proxy::{Fields, printable};
-use crate::command::adopt::Cause;
-use crate::protocol::Answer;
 
 /// The documented differences from one Redis for which there is no cause.
 pub(super) const UNCHECKABLE: &str = "This command cannot check for:

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use redlock_adopt::Cause;
+use redlock_resp::Answer;
 use tokio::time::{Instant, sleep};
 
 use super::obstacles::{UNCHECKABLE, explain, has_other_upstream, lacks_pattern, objections};
@@ -11,9 +13,7 @@ use crate::cli::args::SwitchArgs;
 use crate::cli::failover::Proxies;
 use crate::cli::proxy::{Fields, Proxy, confirm, printable, table};
 use crate::cli::{Exit, log, print};
-use crate::command::adopt::Cause;
 use crate::limits::{SCRIPTS_WAIT_TIME, SWITCH_POLL_INTERVAL};
-use crate::protocol::Answer;
 
 pub(super) async fn switch(proxies: &mut Proxies, args: &SwitchArgs, accepted: &[String]) -> io::Result<Exit> {
     let pattern = &args.pattern;

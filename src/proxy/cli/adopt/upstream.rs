@@ -2,12 +2,13 @@
 
 use std::io;
 
+use redlock_adopt::ScriptDigest;
+use redlock_adopt::limits::{SCRIPT_BYTES, SCRIPTS_CACHED};
+use redlock_resp::Answer;
+
 use super::TIMEOUT;
 use crate::cli::failover::Proxies;
 use crate::cli::proxy::Proxy;
-use crate::command::adopt::ScriptDigest;
-use crate::command::adopt::limits::{SCRIPT_BYTES, SCRIPTS_CACHED};
-use crate::protocol::Answer;
 
 /// Passes the upstream's scripts through the proxy, if it lists them, as Dragonfly does.
 pub(super) async fn show_scripts(proxies: &mut Proxies) -> io::Result<()> {

@@ -9,6 +9,7 @@ use redlock_proxy_client::protocol::{
     short_wait,
 };
 use redlock_proxy_client::{Error, Lock};
+use redlock_resp::Answer;
 use tokio::time::sleep;
 
 use super::client::{Connection, Failure, Link, LockClient, current, now, value};
@@ -17,7 +18,6 @@ use super::options::RequestArgs;
 use crate::cli::args::shown;
 use crate::cli::proxy::{Fields, Status, duration, printable};
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT};
-use crate::protocol::Answer;
 
 const HELD: &str = "another client holds the lock";
 /// How long a request at an in-process proxy waits before the holder is named.

@@ -6,8 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, io};
 
+use redlock_net::{
+    Conversation, {self},
+};
 use redlock_proxy_client::Error;
 use redlock_proxy_client::protocol::{Call, Moment, RequestError, Session, Transport, Value};
+use redlock_resp::{Answer, encode_request};
 use tokio::time::timeout;
 
 use super::embedded::Embedded;
@@ -17,8 +21,6 @@ use crate::cli::failover::Proxies;
 use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, Status, printable};
 use crate::config::{Endpoint, Secret, Tcp, URL_VARIABLE};
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_KEEPALIVE, RUN_KEEPALIVE_PROBES};
-use crate::net::{self, Conversation};
-use crate::protocol::{Answer, encode_request};
 
 const UNKNOWN_COMMAND: &str = "ERR unknown command";
 
@@ -190,7 +192,7 @@ impl Connection {
 /// Connects to `proxy`, and authenticates with its user and password.
 async fn connect(proxy: &Endpoint) -> Result<Conversation, RequestError> {
     let failed = |error| io_error(proxy, &error);
-    let socket = net::connect(proxy, Some(&TCP), RUN_CONNECT_TIMEOUT).await.map_err(failed)?;
+    let socket = redlock_net::connect(proxy, Some(&TCP), RUN_CONNECT_TIMEOUT).await.map_err(failed)?;
     let mut open = Conversation::new(socket, MAX_REPLY_BYTES, MAX_DEPTH);
     let Some(words) = open.log_in(proxy).await.map_err(failed)? else { return Ok(open) };
     let warning = proxy.password.as_ref().and_then(Secret::warning);

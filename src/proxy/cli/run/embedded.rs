@@ -3,6 +3,7 @@
 use std::env;
 use std::path::PathBuf;
 
+use redlock_net::{Inherited, resolve_ahead};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -10,7 +11,6 @@ use tokio::task::JoinHandle;
 use super::options::{Source, SourceArgs};
 use crate::cli::args::SettingsArgs;
 use crate::config::{Address, Config, Problems};
-use crate::net::{Inherited, resolve_ahead};
 use crate::server::Server;
 
 /// A running in-process proxy.

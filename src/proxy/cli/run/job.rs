@@ -7,6 +7,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::process::Stdio;
 
+use redlock_core::backoff::Backoff;
 use redlock_proxy_client::protocol::{JobStep, Moment, StopCause};
 use rustix::process::{Pid, Signal};
 use tokio::signal::unix::{Signal as Listener, SignalKind, signal};
@@ -20,7 +21,6 @@ use super::options::RunArgs;
 use super::renewal::KeptLock;
 use super::signals::{SignalHistory, is_shutdown, is_terminating};
 use super::{LOST, RunEnd, TIMED_OUT};
-use crate::backoff::Backoff;
 use crate::cli::args::shown;
 use crate::limits::{RUN_KILL_RETRY, RUN_POLL_INTERVAL, RUN_STRAGGLER_TIMEOUT};
 

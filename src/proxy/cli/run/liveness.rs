@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use redlock_proxy_client::protocol::{RequestError, Rotation};
+use redlock_resp::Answer;
 use tokio::time::{sleep, timeout};
 
 use super::client::{Connection, LockClient, current, timed_out};
 use crate::cli::proxy::Status;
 use crate::config::Endpoint;
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_PROBE_ATTEMPTS, RUN_PROBE_SPARE_CONNECTIONS, RUN_TTL_DEFAULT};
-use crate::protocol::Answer;
 
 /// The timing of the probes.
 #[derive(Debug, Clone, Copy)]

@@ -5,12 +5,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use redlock_proxy_client::protocol::{self, Grant, HeldLock, Value};
+use redlock_core::lock::Token;
+use redlock_proxy_client::protocol::{
+    Grant, HeldLock, Value, {self},
+};
 
 use super::acquire::Request;
 use super::client::{Failure, Link, LockClient, now};
 use crate::limits::RUN_STEP_TIMEOUT;
-use crate::lock::Token;
 
 const KEY_VARIABLE: &str = "REDLOCK_KEY";
 pub(super) const TOKEN_VARIABLE: &str = "REDLOCK_TOKEN";

@@ -4,7 +4,9 @@
 //! Each subcommand sends one request and exits. Nothing renews the lock in between, and the token that `lock` prints is
 //! the only state.
 
-use std::io::{self, Write as _};
+use std::io::{
+    Write as _, {self},
+};
 use std::process::ExitCode;
 use std::time::Duration;
 

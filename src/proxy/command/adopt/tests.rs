@@ -1,5 +1,6 @@
+use redlock_resp::encode_request;
+
 use super::*;
-use crate::protocol::encode_request;
 
 fn search_for_key(line: &str, key: &str) -> Touch {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();

@@ -1,5 +1,6 @@
+use redlock_resp::{Peeked, RequestDelimiter};
+
 use super::*;
-use crate::protocol::{Peeked, RequestDelimiter};
 use crate::router;
 
 fn effect(line: &str) -> Effect {

@@ -1,8 +1,8 @@
 use proptest::prelude::*;
+use redlock_core::lock::{Drift, Moment};
 
 use super::*;
 use crate::command::tests_support::{limits, words};
-use crate::lock::{Drift, Moment};
 
 fn parse(line: &str) -> Result<Rextend, CommandError> {
     Rextend::parse(&words(line), &limits())

@@ -1,11 +1,11 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use redlock_core::lock::{Drift, Moment, Owner, Permits};
 
 use super::*;
 use crate::command::Binding;
 use crate::command::tests_support::{limits, words};
-use crate::lock::{Drift, Moment, Owner, Permits};
 
 fn parse(line: &str) -> Result<Rlock, CommandError> {
     Rlock::parse(&words(line), &limits())
@@ -141,7 +141,7 @@ fn grant_has_token_and_validity_and_refusal_is_null() {
     let validity = Validity::at(now, now, ttl, Drift::from_parts_per_million(10_000)).expect("time is left");
     for (fence, count, end) in [(None, 2, ""), (Some(1_700_000_000_000_000), 3, ":1700000000000000\r\n")] {
         let mut out = BytesMut::new();
-        Rlock::granted(&token, validity, fence).encode(crate::protocol::Version::Resp2, &mut out);
+        Rlock::granted(&token, validity, fence).encode(redlock_resp::Version::Resp2, &mut out);
         assert_eq!(out, format!("*{count}\r\n$40\r\n{}\r\n:29698\r\n{end}", "ab".repeat(20)));
     }
     assert_eq!(Rlock::refused(), Reply::NullArray);

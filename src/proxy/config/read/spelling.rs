@@ -7,13 +7,18 @@
 //! saved on Windows, splits them into two groups that grant the same lock. It is refused rather than trimmed: running
 //! proxies may already use the name with that character, and a proxy that trimmed it would cause the same split.
 
+use redlock_net::files::{describe_invisible, is_invisible};
+use redlock_net::stray_character;
+
 use super::{Values, listed};
 use crate::config::error::Finding;
-use crate::config::keys::{self, KEYS, Key};
-use crate::config::raw::{self, PathStep, Raw};
+use crate::config::keys::{
+    KEYS, Key, {self},
+};
+use crate::config::raw::{
+    PathStep, Raw, {self},
+};
 use crate::config::settings::{Given, named};
-use crate::files::{describe_invisible, is_invisible};
-use crate::net::stray_character;
 
 /// Fields in which null turns authentication off.
 const PASSWORDS: [&str; 4] = ["password", "password_file", "second_password", "second_password_file"];

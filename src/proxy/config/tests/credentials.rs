@@ -1,7 +1,8 @@
 //! Tests of passwords with stray characters, and of password files that change.
 
+use redlock_net::files::When;
+
 use super::*;
-use crate::files::When;
 
 fn poll(config: &Config) {
     config.watched_files().iter().filter_map(Weak::upgrade).for_each(|file| file.reload(When::Changed));

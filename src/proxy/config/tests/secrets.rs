@@ -58,7 +58,7 @@ fn output(given: &Given) -> String {
 /// Asserts that no error or other output reveals the password in `value`. The value is tried as that of `key` in the
 /// file, a variable and a flag, and in `field`, a template for a nested field of the file.
 fn assert_hidden(value: &str, key: &Key, field: &str) {
-    let quoted = crate::files::quote(value);
+    let quoted = redlock_net::files::quote(value);
     let given = SOURCES.map(|source| nothing().key(source, key, value)).into_iter().chain([
         nothing().key(Source::File, key, &quoted),
         nothing().key(Source::File, key, "${VALUE}").variable("VALUE", value),

@@ -1,9 +1,9 @@
 //! Tests of the settings for certificates and keys, and of the errors for unusable files.
 
+use redlock_net::tls::ClientFiles;
 use support::Authority;
 
 use super::*;
-use crate::tls::ClientFiles;
 
 #[test]
 fn server_accepts_a_ca_and_a_client_certificate() {

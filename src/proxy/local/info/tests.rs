@@ -1,8 +1,9 @@
 mod config;
 
+use redlock_core::lock::Moment;
+
 use super::*;
 use crate::local::tests_support::Fixture;
-use crate::lock::Moment;
 
 fn text(fixture: &mut Fixture, line: &str) -> String {
     match fixture.reply(line) {

@@ -13,20 +13,21 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
+use redlock_locks::entropy::{Entropy, SystemEntropy};
+use redlock_resp::{Head, Reply, Request, Version, encode_request, parse_integer};
 use tokio::time::Instant;
 
-use super::Probe;
 use super::deferred::PendingWrite;
 use super::lines::WaitMark;
 use super::requests::RelayStep;
-use super::{LastRequest, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
-use crate::command::table::{self, LocalCommand};
+use super::{LastRequest, Probe, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
+use crate::command::table::{
+    LocalCommand, {self},
+};
 use crate::command::{CommandError, Durability, Effect, LeftState, LockCommand, Relayed, Topic};
 use crate::config::UpstreamDown;
-use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::UPSTREAM_KEEPALIVE;
 use crate::local::Merge;
-use crate::protocol::{Head, Reply, Request, Version, encode_request, parse_integer};
 use crate::relay::client::mode::ConnectionState;
 use crate::relay::{AuthRequirement, OpenError, Opened, implies_authenticated};
 use crate::router::{Route, SessionMode};

@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, BytesMut};
+use redlock_net::{Conversation, Transport, is_temporary};
+use redlock_resp::{Answer, Reply};
 use tokio::io::Interest;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,8 +27,6 @@ use super::{
 use crate::command::{LockCommand, printable};
 use crate::config::UpstreamDown;
 use crate::limits::{ABANDONED_COMMANDS, LINGERING_CLOSE, READ_AHEAD_BYTES, REASON_BYTES, UNBLOCK_RETRY};
-use crate::net::{Conversation, Transport, is_temporary};
-use crate::protocol::{Answer, Reply};
 use crate::relay::client::mode::{ConnectionState, Mode, ReplyPreview};
 use crate::relay::{ConnectOptions, Opened, Upstreams};
 use crate::router::Route;

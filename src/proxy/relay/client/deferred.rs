@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use redlock_resp::encode_request;
 use tokio::sync::oneshot;
 
 use super::barrier::BackgroundRequest;
@@ -16,7 +17,6 @@ use super::link::{LinkEnd, UpstreamLink};
 use super::{Probe, RequestGate, UpstreamConnection, UpstreamRelay};
 use crate::limits::{DEFERRED_WRITES, LINK_REQUESTS};
 use crate::local::Connection;
-use crate::protocol::encode_request;
 
 /// Where the failure of a deferred write is reported.
 pub(crate) trait ReportWrite: Send + Sync {

@@ -4,14 +4,14 @@
 //! request, it then returns an [`Action`]. It sees the relay only through a [`ConnectionView`].
 
 use bytes::{Bytes, BytesMut};
+use redlock_core::lock::{Moment, Resource};
+use redlock_resp::{Head, Reply, encode_request};
 use tokio::task::JoinHandle;
 
 use super::mode::ConnectionState;
 use super::{InternalRequest, ReadFor, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::{CommandError, LockCommand};
 use crate::local::Connection;
-use crate::lock::{Moment, Resource};
-use crate::protocol::{Head, Reply, encode_request};
 use crate::router::Route;
 use crate::stream::ClientStream;
 

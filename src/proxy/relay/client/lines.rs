@@ -2,13 +2,12 @@
 //! next one.
 
 use bytes::BytesMut;
+use redlock_resp::{Head, RequestDecoder};
 
-use super::Probe;
 use super::barrier::{ClientId, database_in};
 use super::requests::RelayStep;
-use super::{ReadFor, RelayEvent, RequestGate, SessionView, UpstreamConnection, UpstreamRelay};
+use super::{Probe, ReadFor, RelayEvent, RequestGate, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::command::{CommandError, Durability, Relayed, Topic};
-use crate::protocol::{Head, RequestDecoder};
 use crate::relay::client::mode::{ClientIdentity, ConnectionState};
 use crate::relay::{ConnectOptions, Credentials, LineChoice, NextRequest, ReplyBacklog};
 use crate::router::SessionMode;

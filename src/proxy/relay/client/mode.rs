@@ -15,9 +15,10 @@
 
 use std::collections::VecDeque;
 
+use redlock_resp::{ReplyScanner, Version, parse_integer};
+
 use crate::command::{Class, Effect, LeftState, Relayed, Topic};
 use crate::limits::EXPECTED_RUNS;
-use crate::protocol::{ReplyScanner, Version, parse_integer};
 use crate::relay::Credentials;
 
 /// Whether a reply from the upstream goes to the client or is consumed by the proxy.

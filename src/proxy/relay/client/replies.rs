@@ -4,12 +4,12 @@
 use std::io;
 
 use bytes::{Buf, BytesMut};
+use redlock_net::{Transport, is_temporary};
+use redlock_resp::{ReplyError, ReplyScanner};
 
 use super::barrier::BackgroundRequest;
 use super::{InternalRequest, RelayEvent, RequestGate, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::limits::{MERGED_REPLY_BYTES, OUTPUT_CHUNK_BYTES};
-use crate::net::{Transport, is_temporary};
-use crate::protocol::{ReplyError, ReplyScanner};
 use crate::relay::Line;
 use crate::relay::client::mode::{ConnectionState, Disposition, ReplyPreview};
 use crate::stream;

@@ -2,18 +2,19 @@
 //! the gate.
 
 use bytes::{Buf, Bytes, BytesMut};
+use redlock_resp::{Advance, Head, Peeked, ProtocolError, Reply, Request, RequestDecoder, RequestDelimiter};
 
-use super::Probe;
 use super::barrier::ABORTED;
 use super::{
-    AuthState, InternalRequest, LastRequest, ReadFor, RelayEvent, RequestGate, SessionView, UpstreamConnection,
+    AuthState, InternalRequest, LastRequest, Probe, ReadFor, RelayEvent, RequestGate, SessionView, UpstreamConnection,
     UpstreamRelay,
 };
 use crate::command::{Effect, LeftState, Relayed, Topic};
-use crate::protocol::{Advance, Head, Peeked, ProtocolError, Reply, Request, RequestDecoder, RequestDelimiter};
 use crate::relay::AuthRequirement;
 use crate::relay::client::mode::{ConnectionState, Needs};
-use crate::router::{self, Destination, LocalRequest, Route, SessionMode};
+use crate::router::{
+    Destination, LocalRequest, Route, SessionMode, {self},
+};
 use crate::stream::ClientStream;
 
 const PASSWORD_WITHHELD: &str = "NOAUTH Authentication required. Send the upstream's password: the proxy uses the one in \

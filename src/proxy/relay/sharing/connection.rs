@@ -21,6 +21,8 @@ use std::time::Duration;
 use std::{fmt, io, mem};
 
 use bytes::{Buf, BytesMut};
+use redlock_net::{Socket, is_temporary};
+use redlock_resp::{Extent, ReplyScanner, encode_request};
 use tokio::io::Interest;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
@@ -31,8 +33,6 @@ use super::monitors::{address_of, record_internal_from};
 use crate::limits::{
     OUTPUT_CHUNK_BYTES, SHARED_IDLE_TIMEOUT, SHARED_INBOX_BYTES, SHARED_NESTING, SHARED_QUEUE_BYTES, SHARED_YIELD_BYTES,
 };
-use crate::net::{Socket, is_temporary};
-use crate::protocol::{Extent, ReplyScanner, encode_request};
 use crate::relay::{Attachment, ConnectOptions, Upstreams};
 
 /// Parameters of one shared connection.

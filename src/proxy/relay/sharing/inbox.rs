@@ -8,9 +8,9 @@ use std::task::Waker;
 
 use bytes::{BufMut, BytesMut};
 use futures_util::task::AtomicWaker;
+use redlock_metrics::counters::Counters;
 
 use crate::config::Limits;
-use crate::counters::Counters;
 use crate::limits::{OUTPUT_CHUNK_BYTES, SHARED_INBOX_BYTES, SHARED_LARGE_BYTES};
 
 /// Tracks and limits the memory of replies that arrived over shared connections and that clients have not read yet.

@@ -14,11 +14,13 @@ use std::net::SocketAddr;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
+use redlock_net::{Peer, Socket};
 use tokio::sync::broadcast::error::TryRecvError;
-use tokio::sync::broadcast::{self, Receiver, Sender};
+use tokio::sync::broadcast::{
+    Receiver, Sender, {self},
+};
 
 use crate::limits::MONITOR_NOTES;
-use crate::net::{Peer, Socket};
 
 /// Broadcasts the `MONITOR` lines that the proxy's own commands will produce to the filters that hide those lines from
 /// clients. It is process-wide, like the local addresses that identify connections, and is created on the first

@@ -9,7 +9,8 @@
 //! a rate limit caps all waiting at a small fraction of the time. A pre-opened connection would avoid the wait, but it
 //! would double the connections of clients with unique names, and would serve only the first of two moving clients.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Semaphore;

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
+use redlock_locks::entropy::{Entropy, SystemEntropy};
+use redlock_metrics::counters::Counters;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::connection::{ConnectionShare, SharedConnection, SharedSettings};
 use super::inbox::UnreadReplies;
 use super::restarts::UpstreamRun;
-use crate::counters::Counters;
-use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::{
     CONCURRENT_HANDSHAKES, NAMED_CONNECTIONS, SHARED_CLIENTS, SHARED_CONNECTIONS, SHARED_LIFETIME, SHARED_STALL_TIMEOUT,
 };

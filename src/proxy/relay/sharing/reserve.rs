@@ -7,18 +7,19 @@
 //! A spare is lent only to clients with exactly the credentials that authenticated it. `CLIENT KILL USER` closes the
 //! spares, and thereby disconnects those clients.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use redlock_net::{Conversation, Socket};
+use redlock_resp::{Version, encode_request};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::monitors::record_internal;
 use crate::limits::{LEFTOVER_BYTES, PRIMARY_REPLY_BYTES, SHARED_NESTING, SPARE_CONNECTIONS, SPARES_PER_LOGIN};
-use crate::net::{Conversation, Socket};
-use crate::protocol::{Version, encode_request};
 use crate::relay::{Attachment, ConnectOptions, Credentials};
 
 /// Registry of the credentials that connected clients use.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use redlock_net::{Conversation, resolve_uncached};
 use tokio::io::Interest;
 use tokio::time::{sleep, timeout};
 
@@ -22,7 +23,6 @@ use super::monitors::record_internal;
 use super::reserve::Login;
 use crate::config::{Address, Endpoint};
 use crate::limits::{LEFTOVER_BYTES, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_KEEPALIVE};
-use crate::net::{Conversation, resolve_uncached};
 use crate::relay::selection::UpstreamWrites;
 use crate::relay::{AuthRequirement, ConnectOptions, Credentials, OpenError, Upstreams, dial};
 

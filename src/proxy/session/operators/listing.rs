@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use redlock_core::lock::Resource;
+use redlock_locks::coordinator::{ClientPresence, LockHolder, NoQuorum};
+use redlock_locks::primary::{NoVoteReason, PrimaryState};
+use redlock_locks::set::PrimarySnapshot;
+use redlock_resp::Reply;
 use tokio::time::timeout;
 
 use crate::adoption::guard;
 use crate::command::{GrantDetails, HeldLock, Rlocks, glob};
 use crate::config::User;
-use crate::coordinator::{ClientPresence, LockHolder, NoQuorum};
 use crate::limits::{CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES, PLAN_LISTING_TIME};
-use crate::lock::Resource;
-use crate::primary::{NoVoteReason, PrimarySnapshot, PrimaryState};
-use crate::protocol::Reply;
 use crate::relay::client::UpstreamLink;
 use crate::session::Service;
 

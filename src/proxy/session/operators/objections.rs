@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dashmap::DashMap;
+use redlock_locks::coordinator::Coordinator;
+use redlock_locks::entropy::{Entropy, SystemEntropy};
+use redlock_locks::set::Primaries;
+use redlock_locks::set::health::{Cause, Obstacle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::coordinator::Coordinator;
-use crate::entropy::{Entropy, SystemEntropy};
 use crate::limits::PEERS;
-use crate::primary::Primaries;
-use crate::primary::health::{Cause, Obstacle};
 
 pub(crate) struct Objections {
     coordinator: Arc<Coordinator>,

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
-use redlock_proxy::command::adopt::{Adopt, ScriptTexts};
-use redlock_proxy::protocol::{Reply, Version};
+use redlock_adopt::{Adopt, ScriptTexts};
+use redlock_resp::{Reply, Version};
 use support::{ByteClient, Kind, Value, shared};
 
 use crate::common::{Random, from_environment};
