@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `interceptor` | Takes a client's requests on adopted keys from the relay, and groups them into transactions |
 //! | `survey` | Notes the lock code that is relayed, for `adopt list` |
-//! | `run`, `watchdog` | Run a request, and build the reply that one server would send |
+//! | `run`, `watchdog` | Run a request, and build one server's reply from each lock's `outcome` |
 //! | `placing` | Finds where a lock lives with the `guard`, whose `permissions` are kept, and updates its shadow |
 //! | `switches` | Decides where a pattern's new locks begin, from what the `peers` say and a `probe` finds |
 //! | `marks`, `claims` | Keep other facts about a pattern on the primaries |
@@ -17,6 +17,7 @@ mod claims;
 pub(crate) mod guard;
 mod interceptor;
 mod marks;
+mod outcome;
 mod peers;
 mod permissions;
 mod placing;

@@ -1,7 +1,7 @@
 //! A client connection, from accept until the last command that it started has completed.
 //!
-//! A session is one task. Each iteration of its loop, `Session::run`, has six steps, each with a section in this file:
-//! read, decide, start locks, relay, write, wait. Decisions are made by components without I/O: the decoder finds where
+//! A session is one task. Each iteration of its loop, `Session::run`, has seven steps, each with a section in this file:
+//! read, admit, decide, start locks, relay, write, wait. The last section closes the connection. Decisions are made by components without I/O: the decoder finds where
 //! a request ends, the router picks its handler, `KeyQueues` determines which commands may start, and `ReplyQueue`
 //! which replies are written and when. Pipelined lock commands run concurrently, as futures of this one task.
 //!
@@ -30,6 +30,7 @@ use std::io;
 use std::io::ErrorKind;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use redlock_core::lock::Moment;
@@ -38,26 +39,27 @@ use redlock_locks::coordinator::ClientPresence;
 use redlock_locks::coordinator::Grant;
 use redlock_metrics::counters::ErrorKind as ErrorCounter;
 use redlock_net::{Peer, Socket};
-use redlock_resp::{ProtocolError, Reply, Request};
+use redlock_resp::{ProtocolError, Reply, Request, Version};
 use tokio::io::Interest;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::level_filters::LevelFilter;
 
 pub(crate) use self::accept::accept_loop;
-use self::closing::Idle;
+use self::closing::{Activity, Expiry, Idle};
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
 use self::protection::Origin;
 use self::refresh::Refresh;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
 pub use self::service::{ServerInfo, Service};
 use self::session_locks::{HeldLocks, SessionLocks};
-use self::users::UserUpdates;
+use self::users::{Reloaded, UserUpdates};
 use crate::command::table::LocalCommand;
 use crate::command::{CommandError, LockCommand, Resources};
-use crate::limits::{OUTPUT_CHUNK_BYTES, REQUESTS_PER_YIELD, RETAINED_COMMANDS};
+use crate::config::DEFAULT_USER;
+use crate::limits::{LINGERING_CLOSE, OUTPUT_CHUNK_BYTES, REQUESTS_PER_YIELD, RETAINED_COMMANDS};
 use crate::local::{Connection, LocalAnswer};
 use crate::relay::client::{Received, RelayEvent, RelayStep, SessionView, UpstreamLink, UpstreamRelay};
-use crate::router::{LocalRequest, Route};
+use crate::router::{LocalRequest, Rights, Route};
 use crate::stream::{ClientStage, ClientStream, ClientTimer, earlier};
 use crate::{local, relay, router};
 
@@ -203,8 +205,8 @@ impl Session {
             }
             self.relay();
             self.push_notices();
-            if let Some(time) = self.probe_time() {
-                Box::pin(self.probe(time)).await;
+            if self.presence.has_left() && !self.client.is_probed() {
+                Box::pin(self.probe()).await;
             }
             self.write();
             self.presence.set_backlog(self.in_flight > 0 && self.has_backlog());
@@ -230,7 +232,8 @@ impl Session {
                 () = relay::client::ready(self.relay.as_deref_mut(), self.service.limits.buffer_bytes) => {}
                 () = &mut drain_begun, if !draining => {
                     draining = true;
-                    self.start_drain();
+                    self.locks.must_announce_shutdown = true;
+                    self.idle.start_drain(self.service.drain_idle_timeout, self.service.drain_deadline);
                 }
                 () = self.timer.elapsed() => self.on_timer(),
                 () = self.user_updates.pending() => {}
@@ -270,7 +273,7 @@ impl Session {
             Ok(Some(count)) => {
                 let now = self.service.clock.now();
                 self.client.note_read(count, now);
-                self.touch();
+                self.idle.touch();
                 self.presence.note_input(count, now);
                 self.locks.record_activity();
                 if let Some(relay) = &mut self.relay {
@@ -312,6 +315,67 @@ impl Session {
             ClientStage::Stopped => self.in_flight > 0 && !self.presence.has_left(),
             ClientStage::Ended | ClientStage::Broken => false,
         }
+    }
+}
+
+/// The step of the session's loop that decides whether the client may be served.
+impl Session {
+    /// Admits or refuses a client that has not been admitted yet, before its input is handled.
+    fn screen(&mut self) {
+        if self.client.input.is_empty() || !self.client.runs_requests() {
+            return;
+        }
+
+        match protection::screen(self.origin, &self.connection, &self.service) {
+            Ok(()) => self.is_admitted = true,
+            Err(error) => {
+                if let Some(error) = error {
+                    self.reply(&error);
+                }
+                self.client.stage = ClientStage::Stopped;
+            }
+        }
+    }
+
+    /// Switches the connection to the reloaded users, and closes it if they do not allow it to continue.
+    #[cold]
+    fn reload_users(&mut self) {
+        match self.user_updates.apply(&mut self.connection) {
+            Reloaded::Unchanged => {}
+            Reloaded::Unauthenticated => self.is_admitted = false,
+            Reloaded::NoLongerAnonymous => self.expel(DEFAULT_USER, "auth.allow_anonymous was turned off"),
+            Reloaded::Replaced(previous) => match self.connection.user() {
+                None => self.expel(&previous.name, "its user was removed, or now needs a password"),
+                Some(user) if !self.may_continue(&previous.rights, &user.rights) => {
+                    self.expel(&previous.name, "its user may no longer use a lock that it holds or waits for");
+                }
+                Some(_) => {}
+            },
+        }
+    }
+
+    /// Logs the connection out of `user`, and closes it.
+    fn expel(&mut self, user: &str, reason: &str) {
+        self.connection.set_user(None);
+        if self.client.stage != ClientStage::Broken {
+            let client = self.connection.client().named();
+            tracing::info!(user, client, "closing a client: {reason}");
+            self.abort();
+        }
+    }
+
+    /// Returns whether `rights`, which replace `previous`, allow everything that the connection still has in progress.
+    fn may_continue(&self, previous: &Rights, rights: &Rights) -> bool {
+        let may_lock = |name: &[u8]| rights.lock.matches(name);
+        // The keys in use include those of RINSPECT and RBREAK, which never needed the right to lock.
+        let is_kept = |name: &[u8]| may_lock(name) || !previous.lock.matches(name);
+        self.locks.lock_session().is_none_or(|session| session.all_names(may_lock))
+            && self.key_queues.keys().all(|key| is_kept(key.as_bytes()))
+            && self.key_queues.queued().chain(&self.startable).all(|queued| rights.check(&queued.command).is_ok())
+            && self
+                .relay
+                .as_ref()
+                .is_none_or(|relay| relay.queued_locks().iter().all(|name| rights.lock.require("lock", name).is_ok()))
     }
 }
 
@@ -557,7 +621,7 @@ impl Session {
         if let Some((histogram, read_at)) = completed.timer {
             histogram(&self.service.counters.durations).record(now.since(read_at));
         }
-        self.touch();
+        self.idle.touch();
         self.held.note(completed.op, &completed.settled, now);
         if let Some(relay) = &mut self.relay {
             relay.recheck_gate();
@@ -568,7 +632,7 @@ impl Session {
 
     fn settle(&mut self, id: ReplyId, settled: Settled<LockReply>) {
         if self.client.stage == ClientStage::Broken {
-            self.service.withdraw_undelivered(settled.into_timed());
+            self.service.withdraw_undelivered(settled.into_timed().into_iter().flat_map(LockReply::into_grants));
         } else {
             self.replies.settle(id, settled);
         }
@@ -590,7 +654,7 @@ impl Session {
         relay.send(client, &view);
         let received = relay.receive(client, &view);
         if received == Received::Bytes {
-            self.touch();
+            self.idle.touch();
         }
         if received != Received::Nothing {
             self.take_upstream_replies();
@@ -713,6 +777,47 @@ impl Session {
 /// The writing step of the session's loop: sends the proxy's and the upstream's replies to the client, in request
 /// order.
 impl Session {
+    /// Tells a NOTIFY client of its lost locks and of a shutdown, between two complete replies.
+    fn push_notices(&mut self) {
+        let is_inside = || self.relay.as_ref().is_some_and(|relay| relay.is_inside_reply());
+        if !self.locks.has_begun() || is_inside() || !self.client.runs_requests() {
+            return;
+        }
+
+        // Only RESP3 has pushes, and the client may have switched protocols since it took the lock.
+        let pushes = self.locks.take_notices();
+        let version = self.replies.front_version().unwrap_or(self.connection.version());
+        if pushes.is_empty() || version != Version::Resp3 {
+            return;
+        }
+
+        if self.replies.front_version().is_none() {
+            self.queue_upstream_replies();
+        }
+        self.replies.interject(&pushes);
+    }
+
+    /// Tests whether a client that has sent EOF is still there, before it is first granted a lock.
+    async fn probe(&mut self) {
+        let now = self.service.clock.now();
+        let Some(time) = closing::probe_time(&self.replies, now) else { return };
+
+        if let Some(stale) = self.replies.take_stale(now) {
+            self.refresh.start(stale, Arc::clone(&self.service.adoption));
+        } else if let Err(error) = closing::probe(&mut self.client, &mut self.replies, now, time).await {
+            self.lose(&error);
+        }
+    }
+
+    /// Releases the session locks once all commands before a QUIT have run. This precedes the reply, after which another
+    /// worker thread may serve a request for the same lock.
+    fn release_after_quit(&self) {
+        let has_run_all = || self.in_flight == 0 && self.relay.as_ref().is_none_or(|relay| relay.has_run_all());
+        if self.locks.has_quit() && has_run_all() {
+            self.locks.finish();
+        }
+    }
+
     /// Writes the replies that are ready, until none is left or the socket would block.
     fn write(&mut self) {
         self.release_after_quit();
@@ -862,7 +967,7 @@ impl Session {
         }
         self.locks.lose();
         self.presence.leave();
-        self.service.withdraw_undelivered(self.replies.abandon());
+        self.service.withdraw_undelivered(self.replies.abandon().flat_map(LockReply::into_grants));
         // Notify the peer now rather than after the last lock command has completed. Fails if the peer is already gone.
         let _ = self.client.socket.shutdown();
     }
@@ -943,6 +1048,134 @@ impl Session {
     fn on_timer(&mut self) {
         if !self.relay.as_mut().is_some_and(|relay| relay.expire(Instant::now(), self.service.limits.buffer_bytes)) {
             self.check_idle();
+        }
+    }
+}
+
+/// The end of the session: by a failure, by a timeout or a drain, or after its loop.
+impl Session {
+    /// Called when the client's socket has become ready for `interest`. If that was only errors, handles the
+    /// connection's failure here, because no read or write will follow to report it.
+    fn check_for_loss(&mut self, interest: Option<Interest>) {
+        if interest == Some(Interest::ERROR) {
+            let error = self.client.socket.take_error().unwrap_or_else(Some);
+            self.lose(&error.unwrap_or_else(|| io::ErrorKind::ConnectionReset.into()));
+        }
+    }
+
+    /// Closes the connection if it has been idle for too long, or has reached its drain deadline.
+    fn check_idle(&mut self) {
+        match self.idle.check(self.activity()) {
+            None => {}
+            Some(Expiry::Drain) => {
+                tracing::debug!("closing a client: the grace period is nearly over");
+                if self.client.runs_requests() && self.relay.is_some() {
+                    // Requests already sent to the upstream are answered first.
+                    self.client.is_closing = true;
+                    self.service.unanswered.fetch_add(1, Ordering::Relaxed);
+                } else if self.client.stage != ClientStage::Broken {
+                    self.client.stage = ClientStage::Stopped;
+                }
+            }
+            Some(Expiry::Idle) => {
+                tracing::debug!("closing an idle client");
+                if self.replies.is_empty() {
+                    self.client.stage = ClientStage::Stopped;
+                } else {
+                    // The client is not reading its replies either.
+                    self.abort();
+                }
+            }
+        }
+    }
+
+    fn activity(&self) -> Activity {
+        // A drain waits for replies, but not for unsolicited messages, which could just as well arrive after the close.
+        let is_draining = self.idle.is_draining();
+        let waits = |relay: &UpstreamRelay| relay.expects_replies() || (!is_draining && relay.may_wait_indefinitely());
+        let holds = self.locks.has_locks() && !is_draining;
+
+        if is_draining && self.is_drained() {
+            Activity::Drained
+        } else if self.in_flight > 0 || holds || self.relay.as_deref().is_some_and(waits) {
+            Activity::Busy
+        } else {
+            Activity::Quiet
+        }
+    }
+
+    /// Whether a drain still waits for the client to release a plain lock.
+    fn may_release(&self) -> bool {
+        self.held.any() && self.idle.allows_holding()
+    }
+
+    /// Whether the client has nothing to finish.
+    fn is_drained(&self) -> bool {
+        let relay = self.relay.as_deref();
+        let is_in_handshake = relay.map_or(self.is_in_handshake, UpstreamRelay::is_in_handshake);
+        let is_opening = is_in_handshake && self.idle.allows_handshake();
+        !is_opening
+            && self.in_flight == 0
+            && self.replies.is_empty()
+            && self.client.is_between_requests()
+            && !self.locks.has_locks()
+            && !self.may_release()
+            && relay.is_none_or(|relay| relay.has_nothing_to_finish() && !relay.has_deliverable())
+    }
+
+    /// Writes the pending replies, shuts down the write half, and waits a while for the client to close its side.
+    async fn close(mut self: Box<Self>) {
+        if self.client.is_closing {
+            self.service.unanswered.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.queue_upstream_replies();
+        let relay = self.relay.take();
+        let mut has_run = relay.as_ref().is_none_or(|relay| relay.has_run_all());
+        let unsent = std::mem::take(&mut self.client.input);
+        let mut locks = self.locks.take();
+        locks.lose();
+        if has_run {
+            locks.finish();
+        }
+        self.write_last_replies().await;
+        if let Some(mut relay) = relay {
+            has_run |= relay.finish(unsent).await;
+            // A QUIT counts once the upstream has answered it, which may be after the client's connection was reset.
+            if relay.has_sent_quit() {
+                locks.close();
+            }
+        }
+        if has_run {
+            locks.finish();
+        }
+    }
+
+    async fn write_last_replies(mut self: Box<Self>) {
+        while self.client.stage != ClientStage::Broken && !self.replies.is_empty() {
+            let before = self.replies.unwritten_bytes();
+            self.write();
+            if self.refresh.is_running() {
+                let (id, reply) = self.refresh.finished().await;
+                self.settle(id, Settled::Timed(reply));
+            } else if self.replies.unwritten_bytes() >= before {
+                // The timeout applies per write, so a slow client gets all its replies as long as it makes progress.
+                let writable = timeout(LINGERING_CLOSE, self.client.socket.ready(Interest::WRITABLE)).await;
+                if !matches!(writable, Ok(Ok(()))) {
+                    tracing::debug!("closing a client that does not read its last replies");
+                    self.abort();
+                }
+            }
+        }
+        if self.client.stage == ClientStage::Broken {
+            return;
+        }
+        let result = match self.client.socket.shutdown_write() {
+            Ok(()) if self.presence.has_left() => Ok(()),
+            Ok(()) => closing::linger(&mut self.client.socket, self.service.drain.has_begun()).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = &result {
+            tracing::debug!(%error, "the client disconnected before its last replies were delivered");
         }
     }
 }

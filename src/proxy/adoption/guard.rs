@@ -8,6 +8,7 @@ use redlock_core::lock::Resource;
 use redlock_resp::{Reply, parse_integer};
 
 use super::Adoption;
+use super::probe::lifetime;
 use crate::command::CommandError;
 use crate::relay::client::UpstreamLink;
 
@@ -80,11 +81,6 @@ pub(super) async fn call(
 fn check_unasked(key: &[u8], link: &UpstreamLink, adoption: &Adoption) -> Result<(), Reply> {
     let is_allowed = adoption.permissions.allows(link, key, &adoption.switches);
     if is_allowed { Ok(()) } else { Err(Reply::Error(UNVERIFIED.into())) }
-}
-
-/// Converts a reply of `PTTL` for an existing key.
-pub(super) fn lifetime(left_ms: i64) -> Duration {
-    u64::try_from(left_ms).map_or(Duration::MAX, Duration::from_millis)
 }
 
 fn is_unavailable(error: &[u8]) -> bool {

@@ -11,11 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redlock_adopt::{Adopt, LockCode, ScriptDigest, Watchdog, shown};
 use redlock_core::lock::{Moment, Resource};
-use redlock_resp::{Head, NextWord, Reply, ReplyScanner, Words};
+use redlock_resp::{Head, NextWord, Reply, Words};
 
 use self::rehearsal::{RelayedSequence, asks_for_topology};
 use self::transaction::LockTransaction;
 use super::Adoption;
+use super::outcome::elements_of;
 use crate::command::adopt::{Adopted, Touch, touches};
 use crate::command::{CommandError, LockCommand};
 use crate::relay::client::mode::ConnectionState;
@@ -301,20 +302,6 @@ fn hide_digests(bytes: &mut [u8], count: usize, is_hidden: impl Fn(ScriptDigest)
     for digest in &hidden {
         bytes.get_mut(digest.clone()).unwrap_or_default().fill(b'0');
     }
-}
-
-/// Splits an encoded RESP array into its encoded elements. Returns `None` if `reply` is not an array, is malformed, or
-/// is nested deeper than `nesting`.
-pub(super) fn elements_of(reply: &[u8], nesting: usize) -> Option<Vec<Bytes>> {
-    let [b'*', b'0'..=b'9', ..] = reply else { return None };
-    let mut rest = Bytes::copy_from_slice(reply.splitn(2, |byte| *byte == b'\n').nth(1)?);
-    let mut scanner = ReplyScanner::new(nesting);
-    let mut elements = Vec::new();
-    while !rest.is_empty() {
-        let length = scanner.scan(&rest).ok()?.consumed;
-        elements.push(rest.split_to(length));
-    }
-    Some(elements)
 }
 
 /// Returns the words of the request at the start of `input`, if all have arrived.

@@ -24,8 +24,7 @@ use super::Adoption;
 use super::guard::{
     Found, {self},
 };
-use super::interceptor::elements_of;
-use super::run::{KeyOutcome, failure, on_primaries};
+use super::outcome::{KeyOutcome, elements_of, failure, on_primaries};
 use super::switches::{Pattern, Stage};
 use crate::command::CommandError;
 use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, PLACING_TRIES, UPSTREAM_HANG_TIME};
@@ -56,12 +55,30 @@ struct Entry {
     ends: Instant,
 }
 
+/// Runs `code` where its lock lives. Without shadows, that is on the primaries.
 pub(super) async fn serve(
     code: &LockCode,
-    link: &UpstreamLink,
+    link: Option<&UpstreamLink>,
     adoption: &Adoption,
-    client: &Arc<ClientPresence>,
+    presence: &Arc<ClientPresence>,
 ) -> KeyOutcome {
+    let has_shadows = adoption.adopt.as_ref().is_some_and(|adopt| adopt.has_shadows);
+    if let Some(link) = link.filter(|_| has_shadows) {
+        return place(code, link, adoption, presence).await;
+    }
+
+    // A lock without an expiry can live only on the upstream.
+    let restricted = code.takes_without_expiry(adoption.coordinator.wall_clock_ms()).then(|| code.without_beginning());
+    let max_ttl = adoption.max_ttl.ttl();
+    let served = adoption.locks.serve(restricted.as_ref().unwrap_or(code), max_ttl, presence).await;
+    on_primaries(code, served, adoption).unwrap_or_else(|| {
+        let error = CommandError::AdoptedNoExpiry(shown(code.resource.as_bytes()));
+        adoption.report_refused(None, code.name, code.resource.as_bytes(), &error);
+        KeyOutcome::unchanged(Err(error.into()))
+    })
+}
+
+async fn place(code: &LockCode, link: &UpstreamLink, adoption: &Adoption, client: &Arc<ClientPresence>) -> KeyOutcome {
     let placing = Placing { code, link, adoption, client, may_lock: code.may_lock() };
     let mut placed = Ok(None);
     for _ in 0..PLACING_TRIES {

@@ -9,7 +9,6 @@ use redlock_net::Conversation;
 use redlock_resp::Answer;
 use tokio::time::timeout;
 
-use super::guard::lifetime;
 use crate::config::Upstream;
 use crate::limits::{LISTED_LOCKS_BYTES, SWITCH_READ_TIME};
 use crate::relay::{ConnectOptions, Line, Upstreams};
@@ -138,6 +137,11 @@ async fn scan(server: &mut Conversation<Line>, pattern: &[u8], adopt: &Adopt) ->
         }
         cursor = next.clone();
     }
+}
+
+/// Converts a reply of `PTTL` for an existing key.
+pub(super) fn lifetime(left_ms: i64) -> Duration {
+    u64::try_from(left_ms).map_or(Duration::MAX, Duration::from_millis)
 }
 
 fn field_of(info: &Answer, label: &str) -> Option<String> {

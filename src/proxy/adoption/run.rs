@@ -1,21 +1,21 @@
 //! Runs lock code on adopted keys, and builds the reply that a single server would send.
 
-use std::fmt::Display;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
-use redlock_adopt::{CountChange, DeferredWrite, KeyChange, LockCode, shown};
+use redlock_adopt::{DeferredWrite, KeyChange};
 use redlock_core::lock::Moment;
-use redlock_locks::adopted::{AdoptedLock, Served, Unserved};
-use redlock_locks::coordinator::{ClientPresence, Grant, NoQuorum};
+use redlock_locks::adopted::AdoptedLock;
+use redlock_locks::coordinator::{ClientPresence, Grant};
 use redlock_resp::Reply;
 use tokio::sync::oneshot;
 
-use super::{Adoption, placing, watchdog};
-use crate::command::CommandError;
+use super::outcome::{KeyOutcome, failure};
+use super::placing::serve;
+use super::{Adoption, watchdog};
 use crate::command::adopt::{Adopted, ExecElement};
 use crate::relay::client::UpstreamLink;
 
@@ -40,34 +40,6 @@ pub(crate) struct AdoptedReply {
 enum ReplyShape {
     Command(ExecElement),
     Exec(Vec<ExecElement>),
-}
-
-/// The outcome of a request's commands on one adopted lock: their replies, and the change that they made.
-#[derive(Debug)]
-pub(super) struct KeyOutcome {
-    /// One reply for each of the request's commands on this lock, or a single error reply that stands for all of them.
-    pub(super) replies: Result<Vec<Reply>, Reply>,
-    pub(super) change: KeyChange,
-    /// Whether the client may resend the request although the change has been made.
-    pub(super) is_repeatable: bool,
-    lock: Option<AdoptedLock>,
-    deferred: Vec<DeferredWrite>,
-}
-
-impl KeyOutcome {
-    /// The outcome of code that has not changed the lock on the primaries.
-    pub(super) fn unchanged(replies: Result<Vec<Reply>, Reply>) -> Self {
-        Self { replies, change: KeyChange::Nothing, is_repeatable: true, lock: None, deferred: Vec::new() }
-    }
-
-    /// Keeps the whole ttl of a lock that was taken or renewed, until its reply can be written.
-    async fn keep_until(&mut self, turn: impl Future, adoption: &Adoption) {
-        let Some(lock) = self.lock.take() else { return };
-        match adoption.locks.prolong_until(lock, turn).await {
-            Ok(lock) => self.lock = lock,
-            Err(reason) => self.replies = Err(failure(reason, self.is_repeatable)),
-        }
-    }
 }
 
 impl AdoptedReply {
@@ -148,18 +120,6 @@ fn add(sum: Reply, next: Reply) -> Reply {
     }
 }
 
-/// Builds the error reply for a command that was not served. Client libraries resend it after `TRYAGAIN`, and report
-/// `NOQUORUM` to the application.
-pub(super) fn failure(reason: impl Display, may_be_resent: bool) -> Reply {
-    let reason = reason.to_string();
-    let text = if may_be_resent {
-        format!("TRYAGAIN {reason}")
-    } else {
-        format!("NOQUORUM {}", reason.trim_start_matches("NOQUORUM "))
-    };
-    Reply::Error(text.into())
-}
-
 /// Runs a command or transaction on adopted locks against the primaries, and returns its outcome. Its locks are
 /// processed concurrently, and kept for their whole ttl until the reply's `turn`.
 pub(crate) async fn run(
@@ -187,68 +147,4 @@ pub(crate) async fn run(
         return Outcome::Reply(reply.written());
     }
     Outcome::Changed(Box::new(reply))
-}
-
-pub(super) async fn serve(
-    code: &LockCode,
-    link: Option<&UpstreamLink>,
-    adoption: &Adoption,
-    presence: &Arc<ClientPresence>,
-) -> KeyOutcome {
-    let has_shadows = adoption.adopt.as_ref().is_some_and(|adopt| adopt.has_shadows);
-    if let Some(link) = link.filter(|_| has_shadows) {
-        return placing::serve(code, link, adoption, presence).await;
-    }
-
-    // A lock without an expiry can live only on the upstream.
-    let restricted = code.takes_without_expiry(adoption.coordinator.wall_clock_ms()).then(|| code.without_beginning());
-    let max_ttl = adoption.max_ttl.ttl();
-    let served = adoption.locks.serve(restricted.as_ref().unwrap_or(code), max_ttl, presence).await;
-    on_primaries(code, served, adoption).unwrap_or_else(|| {
-        let error = CommandError::AdoptedNoExpiry(shown(code.resource.as_bytes()));
-        adoption.report_refused(None, code.name, code.resource.as_bytes(), &error);
-        KeyOutcome::unchanged(Err(error.into()))
-    })
-}
-
-/// Counts the result of `code` on the primaries, and returns its outcome. Returns `None` if it has found the lock free, and
-/// may not take it there.
-pub(super) fn on_primaries(
-    code: &LockCode,
-    served: Result<Served, Unserved>,
-    adoption: &Adoption,
-) -> Option<KeyOutcome> {
-    let counters = &adoption.counters;
-    let no_quorum = |reason: NoQuorum, may_be_resent| {
-        counters.adopted_noquorum.increment();
-        failure(reason, may_be_resent)
-    };
-    let reply = match served {
-        Ok(Served { evaluated, lock, .. }) => {
-            counters.adopted_commands.increment();
-            if evaluated.replaces_holder {
-                adoption.report_overwrite(code.resource.as_bytes());
-            }
-            return Some(KeyOutcome {
-                replies: Ok(evaluated.replies),
-                change: evaluated.change,
-                is_repeatable: evaluated.count_change != Some(CountChange::Unlatched),
-                lock,
-                deferred: evaluated.deferred,
-            });
-        }
-        Err(Unserved::Free) => return None,
-        Err(Unserved::Aborted) => {
-            counters.adopted_commands.increment();
-            Reply::NullArray
-        }
-        Err(Unserved::Refused(error)) => {
-            adoption.report_refused(None, code.name, code.resource.as_bytes(), &error);
-            error.into()
-        }
-        Err(Unserved::NoQuorum(reason) | Unserved::NotRun(reason)) => no_quorum(reason, code.may_be_resent()),
-        Err(Unserved::Unrepeatable(reason)) => no_quorum(reason, false),
-        Err(Unserved::Later(reason)) => failure(reason, code.may_be_resent()),
-    };
-    Some(KeyOutcome::unchanged(Err(reply)))
 }

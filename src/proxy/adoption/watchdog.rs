@@ -14,7 +14,7 @@ use redlock_resp::Reply;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Adoption;
-use super::run::serve;
+use super::placing::serve;
 use crate::limits::{WATCHDOG_RETRY_TIME, WATCHDOG_TIMEOUT};
 use crate::relay::client::UpstreamLink;
 

@@ -475,7 +475,7 @@ fn unreserved(error: ReserveError) -> Settled<LockReply> {
     })
 }
 
-pub(super) fn no_quorum_reply(reason: NoQuorum) -> Reply {
+fn no_quorum_reply(reason: NoQuorum) -> Reply {
     Reply::Error(Cow::Owned(reason.into_text()))
 }
 

@@ -18,7 +18,6 @@ use redlock_resp::Reply;
 
 pub(super) use self::objections::Objections;
 use super::Service;
-use super::lock_commands::no_quorum_reply;
 use crate::adoption::guard;
 use crate::command::{ApplyPrimaries, FoundLock, HeldLock, MembersChange, Rbreak, Rinspect};
 use crate::config::User;
@@ -42,7 +41,7 @@ pub(super) async fn inspect(
         return refusal;
     }
     if let Err(reason) = coordinator.admit_read(presence, &resource).await {
-        return no_quorum_reply(reason);
+        return Reply::Error(reason.into_text().into());
     }
 
     let waiters = coordinator.waiters(&resource);

@@ -13,10 +13,10 @@
 use redlock_net::Peer;
 use redlock_resp::Reply;
 
-use super::{Service, Session};
+use super::Service;
 use crate::config::{Listen, UpstreamDown};
+use crate::local::Connection;
 use crate::relay::{AuthRequirement, Upstreams};
-use crate::stream::ClientStage;
 
 const REMOTE: &str = "DENIED redlock-proxy is running in protected mode: without a password, it serves only loopback \
     addresses and Unix sockets. Set auth.password, or auth.allow_anonymous on a trusted network";
@@ -101,34 +101,22 @@ impl Origin {
     }
 }
 
-impl Session {
-    /// Admits or refuses a client that has not been admitted yet, before its input is handled.
-    pub(super) fn screen(&mut self) {
-        if self.client.input.is_empty() || !self.client.runs_requests() {
-            return;
-        }
-        if self.connection.is_trusted() {
-            self.is_admitted = true;
-            return;
-        }
-
-        let upstreams = self.service.protecting_upstream();
-        let verdict = self.origin.verdict(upstreams);
-        let error = match verdict {
-            Verdict::Admit => {
-                self.is_admitted = true;
-                return;
-            }
-            Verdict::Unavailable => UNVERIFIED,
-            Verdict::Refuse(error) => error,
-        };
-        self.service.report_denial(self.connection.client(), error);
-
-        // Libraries reconnect after a close, but most do not retry after an error reply.
-        let closes_in_outage = upstreams.is_some_and(|upstreams| upstreams.when_down() == UpstreamDown::Close);
-        if verdict != Verdict::Unavailable || !closes_in_outage {
-            self.reply(&Reply::Error(error.into()));
-        }
-        self.client.stage = ClientStage::Stopped;
+/// Admits a client, or returns the error, if any, to send before it is disconnected.
+pub(super) fn screen(origin: Origin, connection: &Connection, service: &Service) -> Result<(), Option<Reply>> {
+    if connection.is_trusted() {
+        return Ok(());
     }
+
+    let upstreams = service.protecting_upstream();
+    let verdict = origin.verdict(upstreams);
+    let error = match verdict {
+        Verdict::Admit => return Ok(()),
+        Verdict::Unavailable => UNVERIFIED,
+        Verdict::Refuse(error) => error,
+    };
+    service.report_denial(connection.client(), error);
+
+    // Libraries reconnect after a close, but most do not retry after an error reply.
+    let closes_in_outage = upstreams.is_some_and(|upstreams| upstreams.when_down() == UpstreamDown::Close);
+    Err((verdict != Verdict::Unavailable || !closes_in_outage).then(|| Reply::Error(error.into())))
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use redlock_core::lock::Moment;
 use redlock_locks::clock::Clock;
-use redlock_locks::coordinator::Coordinator;
+use redlock_locks::coordinator::{Coordinator, Grant};
 use redlock_locks::primary::MaxTtl;
 use redlock_locks::set::Primaries;
 use redlock_metrics::counters::Counters;
@@ -288,6 +288,25 @@ impl Service {
             && may_log(&self.log_once.no_permission)
         {
             tracing::warn!(user, client = client.named(), action, "NOPERM; this is logged at most once a second");
+        }
+    }
+}
+
+impl Service {
+    /// Releases locks whose replies could not be written to the client.
+    pub(super) fn withdraw_undelivered(&self, undelivered: impl IntoIterator<Item = Grant>) {
+        for grant in undelivered {
+            self.counters.rlock_abandoned.add(grant.resources().count() as u64);
+            drop(grant);
+        }
+    }
+
+    /// Records the latency of a granted lock, from reading the request (`read_at`) to writing the reply (`now`).
+    /// Records nothing if the lock was not granted on the first attempt, or if `read_at` is `None`, as it is for a
+    /// command that waited for an earlier one: only delays of the proxy and its primaries are measured.
+    pub(super) fn record_latency(&self, grant: &Grant, read_at: Option<Moment>, now: Moment) {
+        if let Some(read_at) = read_at.filter(|_| grant.is_first_attempt()) {
+            self.latency.record(u64::try_from(now.since(read_at).as_micros()).unwrap_or(u64::MAX), now);
         }
     }
 }

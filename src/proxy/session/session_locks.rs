@@ -13,14 +13,12 @@ use bytes::BytesMut;
 use redlock_adopt::KeyChange;
 use redlock_core::lock::Moment;
 use redlock_locks::coordinator::{Coordinator, Grant, LockSession, LockSlot, Loss, ReserveError};
-use redlock_resp::{Reply, Version};
+use redlock_resp::Reply;
 use tokio::time::Instant;
 
-use super::Session;
 use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
 use crate::command::{Binding, LockCommand, Rlock};
-use crate::stream::ClientStage;
 
 /// The session locks of one client.
 pub(super) struct SessionLocks {
@@ -70,6 +68,31 @@ impl SessionLocks {
         if let Some(lock_session) = &self.lock_session {
             self.coordinator.record_activity(lock_session);
         }
+    }
+
+    pub(super) fn has_quit(&self) -> bool {
+        self.end == ClientEnd::Quit
+    }
+
+    /// Whether the client has ever asked for a session lock.
+    pub(super) fn has_begun(&self) -> bool {
+        self.lock_session.is_some()
+    }
+
+    /// Returns the pushes that tell a NOTIFY client of its lost locks and of a shutdown.
+    pub(super) fn take_notices(&mut self) -> BytesMut {
+        let mut pushes = BytesMut::new();
+        let Some(lock_session) = &self.lock_session else { return pushes };
+
+        for Loss { resource, token } in lock_session.take_losses() {
+            Rlock::encode_loss(&resource, &token, &mut pushes);
+        }
+        if std::mem::take(&mut self.must_announce_shutdown) {
+            for (resource, token) in lock_session.notifying() {
+                Rlock::encode_shutdown(&resource, &token, &mut pushes);
+            }
+        }
+        pushes
     }
 
     pub(super) fn has_locks(&self) -> bool {
@@ -172,45 +195,6 @@ impl LockSlots {
     pub(super) fn bind(self, mut grant: Grant) -> Grant {
         grant.bind(self.slots, Binding { notify: self.notify });
         grant
-    }
-}
-
-impl Session {
-    /// Releases the session locks once all commands before a QUIT have run. This precedes the reply, after which another
-    /// worker thread may serve a request for the same lock.
-    pub(super) fn release_after_quit(&self) {
-        let has_run_all = || self.in_flight == 0 && self.relay.as_ref().is_none_or(|relay| relay.has_run_all());
-        if self.locks.end == ClientEnd::Quit && has_run_all() {
-            self.locks.finish();
-        }
-    }
-
-    /// Tells a NOTIFY client of its lost locks and of a shutdown, between two complete replies.
-    pub(super) fn push_notices(&mut self) {
-        let Some(lock_session) = &self.locks.lock_session else { return };
-        let is_inside = self.relay.as_ref().is_some_and(|relay| relay.is_inside_reply());
-        if is_inside || matches!(self.client.stage, ClientStage::Stopped | ClientStage::Broken) {
-            return;
-        }
-        let losses = lock_session.take_losses();
-        let to_resume =
-            if std::mem::take(&mut self.locks.must_announce_shutdown) { lock_session.notifying() } else { Vec::new() };
-        // Only RESP3 has pushes, and the client may have switched protocols since it took the lock.
-        let version = self.replies.front_version().unwrap_or(self.connection.version());
-        if (losses.is_empty() && to_resume.is_empty()) || version != Version::Resp3 {
-            return;
-        }
-        if self.replies.front_version().is_none() {
-            self.queue_upstream_replies();
-        }
-        let mut pushes = BytesMut::new();
-        for Loss { resource, token } in losses {
-            Rlock::encode_loss(&resource, &token, &mut pushes);
-        }
-        for (resource, token) in to_resume {
-            Rlock::encode_shutdown(&resource, &token, &mut pushes);
-        }
-        self.replies.interject(&pushes);
     }
 }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 use redlock_locks::adopt::holder_in;
 use redlock_locks::adopted::Served;
 use redlock_locks::coordinator::{
-    Binding, ClientPresence, Extended, ExtendedSeveral, Extension, LockSession, Released, ReleasedSeveral,
-    Within,
+    Binding, ClientPresence, Extended, ExtendedSeveral, Extension, LockSession, Released, ReleasedSeveral, Within,
 };
 use redlock_locks::lock::{Token, Ttl};
 use redlock_locks::protocol::Reply;

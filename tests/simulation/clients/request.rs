@@ -7,9 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use redlock_locks::adopt::{Adopt, ScriptTexts};
 use redlock_locks::adopted::{Served, Unserved};
-use redlock_locks::coordinator::{
-    AcquireRequest, Acquired, Binding, ClientPresence, LockSession, Resources,
-};
+use redlock_locks::coordinator::{AcquireRequest, Acquired, Binding, ClientPresence, LockSession, Resources};
 use redlock_locks::lock::{LockKind, Owner, Permits, Resource, Token, Ttl, Validity};
 use redlock_locks::protocol;
 

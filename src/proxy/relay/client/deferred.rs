@@ -136,12 +136,12 @@ impl UpstreamRelay {
             return;
         }
 
-        let reported = |words| {
+        let pending = |words| {
             let mut write = PendingWrite::new(words);
             write.reported_to = Some(Arc::clone(reporter) as _);
             write
         };
-        let writes: Vec<_> = writes.into_iter().map(reported).collect();
+        let writes: Vec<_> = writes.into_iter().map(pending).collect();
         let unanswered = self.unanswered_writes().filter(|write| write.reported_to.is_some()).count();
         if unanswered + writes.len() <= DEFERRED_WRITES {
             self.deferred.extend(writes);
