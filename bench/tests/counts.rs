@@ -37,7 +37,7 @@ const LOCKS: u64 = 10_000;
 struct AlwaysGrants;
 
 impl LockNode for AlwaysGrants {
-    support::fake_primary!(redlock_proxy, unlimited);
+    support::fake_primary!(redlock_locks, unlimited);
 
     fn address(&self) -> &'static str {
         "primary:6379"

@@ -26,27 +26,29 @@ if found ~= 'none' then
 end
 if added .. ARGV[4] .. ARGV[5] == '' then return {ok = 'OK'} end
 
--- An entry's number says how long before the key it ends, so the user needs no right to the clock.
-local key_left = math.max(redis.call('pttl', key), 0)
-local left = {}
-for name, earlier in entries:gmatch(' (%w+)=(%d+)') do left[name] = key_left - tonumber(earlier) end
-left[ARGV[4]], left[ARGV[5]] = nil, nil
-if added ~= '' then left[added] = math.max(left[added] or 0, ttl) end
+-- Times are absolute, since a client that bypasses the proxies may change the key's expiry.
+local time = redis.call('time')
+local now = tonumber(time[1]) * 1000 + math.floor(tonumber(time[2]) / 1000)
+local ends = {}
+for name, until_ms in entries:gmatch(' (%w+)=(%d+)') do ends[name] = tonumber(until_ms) end
+ends[ARGV[4]], ends[ARGV[5]] = nil, nil
+if added ~= '' then ends[added] = math.max(ends[added] or 0, now + ttl) end
 
-local longest = 0
-for _, ms in pairs(left) do longest = math.max(longest, ms) end
-local kept = {PREFIX}
-for name, ms in pairs(left) do
-  if ms > 0 then kept[#kept + 1] = string.format('%s=%d', name, longest - ms) end
+local kept, last_end = {PREFIX}, now
+for name, until_ms in pairs(ends) do
+  if until_ms > now then
+    kept[#kept + 1] = string.format('%s=%d', name, until_ms)
+    last_end = math.max(last_end, until_ms)
+  end
 end
 
-local value, expiry = table.concat(kept, ' '), string.format('%d', longest)
-if longest == 0 then
+local value, left = table.concat(kept, ' '), string.format('%d', last_end - now)
+if last_end == now then
   redis.call('del', key)
 elseif kind == 'hash' then
   redis.call('hset', key, PREFIX, value)
-  redis.call('pexpire', key, expiry)
+  redis.call('pexpire', key, left)
 else
-  redis.call('set', key, value, 'px', expiry)
+  redis.call('set', key, value, 'px', left)
 end
 return {ok = 'OK'}

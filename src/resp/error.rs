@@ -205,7 +205,7 @@ pub enum CommandError {
     },
     /// The upstream has answered the guard of an adopted lock with this error.
     #[error(
-        "{0}; the proxy's setting `adopt` needs EVAL, EVALSHA, TYPE, PTTL, PEXPIRE, GET, SET, HGET, HSET and DEL on this key on the upstream, as this user"
+        "{0}; the proxy's setting `adopt` needs EVAL, EVALSHA, TYPE, TIME, PTTL, PEXPIRE, GET, SET, HGET, HSET and DEL on this key on the upstream, as this user"
     )]
     AdoptedGuard(String),
     /// A client asks for a cluster's nodes. It begins as on a standalone Redis, so that clients which probe fall back.

@@ -64,7 +64,7 @@ pub(super) async fn call(
         [b'-', error @ ..] => {
             let error = CommandError::AdoptedGuard(String::from_utf8_lossy(error).into_owned());
             adoption.report_refused(None, "eval", key, &error);
-            adoption.permissions.note_denied(link, key, &adoption.switches);
+            Box::pin(adoption.permissions.note_denied(link, key, &adoption.switches)).await;
             return Err(error.into());
         }
         _ => Found::NoLock,

@@ -10,7 +10,7 @@ use super::switches::Switches;
 use crate::limits::KNOWN_PERMISSIONS;
 use crate::relay::client::UpstreamLink;
 
-/// The verdicts by user and key. A pattern's text stands for all of its keys, since an ACL that matches the one matches the others.
+/// The verdicts by user and key. A pattern's text stands for all of its keys, which is exact for an ACL of letters and `*`.
 #[derive(Default)]
 pub(super) struct Permissions(Mutex<HashMap<(Bytes, Bytes), bool>>);
 
@@ -26,21 +26,38 @@ impl Permissions {
     pub(super) async fn note_allowed(&self, link: &UpstreamLink, key: &[u8], switches: &Switches) {
         let Some(user) = &link.user else { return };
         for pattern in switches.of(key).filter(|pattern| self.verdict(user, &pattern.text).is_none()) {
-            let guard = Guard { dropped: [b"none", b""], ..Guard::default() };
-            if let Some(reply) = link.ask_promptly(guard.with_text(&pattern.text)).await {
-                self.note(user, &pattern.text, !reply.starts_with(b"-"));
-            }
+            self.ask_about(link, user, &pattern.text).await;
         }
 
         if !self.allows(link, key, switches) {
+            self.make_room(switches);
             self.note(user, key, true);
         }
     }
 
-    /// Forgets what a change of the ACL may have outdated.
-    pub(super) fn note_denied(&self, link: &UpstreamLink, key: &[u8], switches: &Switches) {
-        if let Some(user) = link.user.as_ref().filter(|_| self.allows(link, key, switches)) {
-            self.verdicts().retain(|(known, _), _| known != user);
+    /// Asks again about what allows `key`, since the ACL may have changed.
+    pub(super) async fn note_denied(&self, link: &UpstreamLink, key: &[u8], switches: &Switches) {
+        let Some(user) = &link.user else { return };
+        let names: Vec<&[u8]> = switches.of(key).map(|pattern| &pattern.text[..]).chain([key]).collect();
+        for name in names {
+            if self.verdict(user, name) == Some(true) {
+                self.ask_about(link, user, name).await;
+            }
+        }
+    }
+
+    async fn ask_about(&self, link: &UpstreamLink, user: &[u8], name: &[u8]) {
+        let guard = Guard { dropped: [b"none", b""], ..Guard::default() };
+        if let Some(reply) = link.ask_promptly(guard.with_text(name)).await {
+            self.note(user, name, !reply.starts_with(b"-"));
+        }
+    }
+
+    /// Forgets the single keys if there are too many. Each renewal brings one back.
+    fn make_room(&self, switches: &Switches) {
+        let mut verdicts = self.verdicts();
+        if verdicts.len() >= KNOWN_PERMISSIONS {
+            verdicts.retain(|(_, name), _| switches.find(name).is_some());
         }
     }
 
@@ -49,11 +66,7 @@ impl Permissions {
     }
 
     fn note(&self, user: &[u8], name: &[u8], is_allowed: bool) {
-        let mut verdicts = self.verdicts();
-        if verdicts.len() >= KNOWN_PERMISSIONS {
-            verdicts.clear();
-        }
-        verdicts.insert((Bytes::copy_from_slice(user), Bytes::copy_from_slice(name)), is_allowed);
+        self.verdicts().insert((Bytes::copy_from_slice(user), Bytes::copy_from_slice(name)), is_allowed);
     }
 
     fn verdicts(&self) -> MutexGuard<'_, HashMap<(Bytes, Bytes), bool>> {

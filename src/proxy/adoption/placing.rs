@@ -258,6 +258,9 @@ impl Placing<'_> {
         if self.has_unshadowed_company() || !self.reserve_upstream(lacks_expiry).await? {
             return Err(self.refuse(CommandError::AdoptedDatabase { key: shown(self.key()), database }));
         }
+        if self.may_lock {
+            self.adoption.report_other_database(self.key(), database);
+        }
         self.begin_on_upstream(lacks_expiry).await
     }
 

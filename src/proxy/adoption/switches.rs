@@ -24,7 +24,7 @@ use super::claims::Claim;
 use super::marks::Mark;
 use super::probe::UpstreamProbe;
 use crate::command::{CommandError, glob};
-use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SWITCH_READ_TIME};
+use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SCAN_PAUSE_MAX, SWITCH_READ_TIME};
 
 /// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +61,7 @@ pub(super) struct Switches {
     pub(super) upstream: UpstreamProbe,
     /// When the other proxies have had the time to answer this one's first call.
     met_by: OnceLock<Instant>,
-    company_changed: Notify,
+    changed: Notify,
 }
 
 pub(super) struct Pattern {
@@ -81,7 +81,7 @@ struct Facts {
     /// Whether a lock may be on the primaries. It stays set, since such a lock may be renewed for ever.
     is_served: bool,
     coverage: Coverage,
-    /// Whether a scan for the upstream's locks has been completed, or is running in the background.
+    /// Whether a scan for the upstream's locks has been completed.
     is_scanned: bool,
     /// When a lock was last renewed on the primaries while none could begin there.
     renewed_at: Option<Instant>,
@@ -162,7 +162,7 @@ impl Switches {
             patterns: adopt.patterns().iter().chain(adopt.pending_patterns()).map(pattern).collect(),
             upstream,
             met_by: OnceLock::new(),
-            company_changed: Notify::new(),
+            changed: Notify::new(),
         })
     }
 
@@ -204,25 +204,25 @@ impl Switches {
         } else if company.adopts_without_shadows {
             facts.coverage = Coverage::Complete;
         }
-        self.company_changed.notify_one();
+        self.changed.notify_one();
     }
 
     /// Keeps the stages current, for as long as the proxy runs.
     pub(super) async fn run(self: Arc<Self>, counters: Arc<Counters>) {
         let mut scans = JoinSet::new();
+        let mut has_scanner = vec![false; self.patterns.len()];
         loop {
             let pause = if self.update_all().await { PEER_INTERVAL } else { RECONNECT_MAX };
             counters.adopt_patterns_on_upstream.set(self.count_marked().await);
             for (index, pattern) in self.patterns.iter().enumerate() {
-                let is_adopted = self.adopt.has_shadows && pattern.stage() == Stage::Primaries;
-                if is_adopted && !std::mem::replace(&mut pattern.facts().is_scanned, true) {
+                if self.needs_scan(pattern) && !std::mem::replace(&mut has_scanner[index], true) {
                     scans.spawn(Arc::clone(&self).mark_missed_locks(index));
                 }
             }
 
             tokio::select! {
                 () = sleep(pause) => {}
-                () = self.company_changed.notified() => {}
+                () = self.changed.notified() => {}
             }
         }
     }
@@ -230,10 +230,25 @@ impl Switches {
     /// Scans without a time limit. The mark may be too short if the first scan was cut off, or the pattern has been adopted before.
     async fn mark_missed_locks(self: Arc<Self>, index: usize) {
         let pattern = &self.patterns[index];
-        let Some(Some(longest)) = self.upstream.longest_lock(&pattern.text, &self.adopt).await else { return };
-        while pattern.mark.extend(longest).await.is_err() {
-            sleep(RECONNECT_MAX).await;
+        let mut pause = RECONNECT_MAX;
+        loop {
+            let is_done = match self.upstream.longest_lock(&pattern.text, &self.adopt).await {
+                Some(Some(longest)) => pattern.mark.extend(longest).await.is_ok(),
+                Some(None) => true,
+                None => false,
+            };
+            if is_done {
+                pattern.facts().is_scanned = true;
+                return self.changed.notify_one();
+            }
+
+            sleep(pause).await;
+            pause = SCAN_PAUSE_MAX.min(2 * pause);
         }
+    }
+
+    fn needs_scan(&self, pattern: &Pattern) -> bool {
+        self.adopt.has_shadows && pattern.stage() == Stage::Primaries && !pattern.facts().is_scanned
     }
 
     /// Returns whether the primaries have answered for all patterns.
@@ -242,10 +257,13 @@ impl Switches {
         join_all(patterns.map(|pattern| self.update(pattern))).await.iter().all(Result::is_ok)
     }
 
-    /// Returns how many patterns may have locks on the upstream. One whose mark cannot be read counts.
+    /// Returns how many patterns may have locks on the upstream. One that has not been scanned, or whose mark cannot be read, counts.
     async fn count_marked(&self) -> u64 {
-        let marks = self.patterns.iter().filter(|_| self.adopt.has_shadows).map(|pattern| pattern.mark.is_set());
-        join_all(marks).await.iter().map(|mark| u64::from(*mark != Ok(false))).sum()
+        let mut count = 0;
+        for pattern in self.patterns.iter().filter(|_| self.adopt.has_shadows) {
+            count += u64::from(self.needs_scan(pattern) || pattern.mark.is_set().await != Ok(false));
+        }
+        count
     }
 
     /// Ends the stage [`Stage::Undecided`] of `key`.
@@ -306,7 +324,7 @@ impl Switches {
         }
 
         let mut facts = pattern.facts();
-        facts.is_scanned = scanned.is_some();
+        facts.is_scanned |= scanned.is_some();
         if !facts.company.relays {
             facts.coverage = Coverage::Complete;
             tracing::info!(pattern = shown(&pattern.text), "new locks of a pattern begin on the primaries");

@@ -24,6 +24,7 @@ pub(super) struct LogOnce {
     overwrite: AtomicBool,
     missing_expiry: AtomicBool,
     missing_shadow: AtomicBool,
+    other_database: AtomicBool,
     /// When an undecided renewal was last logged.
     undecided_renewal: Mutex<Option<Instant>>,
     unadopted: Mutex<HashSet<&'static str>>,
@@ -72,6 +73,17 @@ impl Adoption {
                 key = shown(key),
                 "a lock without an expiry stays on the upstream, and its pattern needs that: take it with SET … NX PX; \
                  this is logged once"
+            );
+        }
+    }
+
+    /// Logs the first lock that stays on the upstream because another database has its pattern.
+    pub(super) fn report_other_database(&self, key: &[u8], database: u32) {
+        if !self.log_once.other_database.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                key = shown(key),
+                "a lock stays on the upstream because database {database} uses its pattern, which now needs the upstream: \
+                 give each database a pattern of its own; this is logged once"
             );
         }
     }

@@ -95,7 +95,7 @@ async fn a_renewal_restores_a_lost_shadow_and_a_stale_one_refuses_no_proxy() {
     assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "50000"]).await, Value::Integer(1));
     assert!(!takes_directly(&fleet[3], "lock:a").await);
 
-    fleet[3].command(&["SET", "lock:b", "redlock-proxy:shadow c1=0", "EX", "600"]).await;
+    fleet[3].command(&["SET", "lock:b", "redlock-proxy:shadow c1=99999999999999", "EX", "600"]).await;
     assert_eq!(proxy.command(&["SETNX", "lock:b", "me"]).await, Value::Integer(0));
     assert_eq!(take(&proxy, "lock:b", "me").await, Value::ok());
 }
@@ -247,6 +247,30 @@ async fn pollers_whose_attempts_renew_a_lock_share_its_entry() {
     eventually(async || entries().await == 1, "one entry").await;
     assert_eq!(proxy.command(&["DEL", "lock:a"]).await, Value::Integer(1));
     vanishes(&fleet[3], "lock:a").await;
+}
+
+#[tokio::test]
+async fn a_direct_clients_expiry_on_a_shadow_ends_no_entry() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+
+    let mut direct = fleet[3].connect().await;
+    let poll = async {
+        for _ in 0..300 {
+            assert_eq!(direct.call(&["SETNX", "lock:a", "direct"]).await, Value::Integer(0));
+            direct.call(&["EXPIRE", "lock:a", "10"]).await;
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+    };
+    let rival = async {
+        let mut client = proxy.connect().await;
+        while !takes(&mut client, "lock:a", "you").await {}
+    };
+    tokio::select! {
+        () = poll => {}
+        () = rival => panic!("the rival has the lock"),
+    }
 }
 
 #[tokio::test]

@@ -126,13 +126,20 @@ async fn a_refused_take_without_an_expiry_leaves_no_mark() {
 #[tokio::test]
 async fn a_pattern_that_is_adopted_again_is_marked_for_the_locks_in_between() {
     let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(adopting(&fleet)).await;
+    let link = Relay::start(fleet[3].address());
+    let options = adopting(&fleet).set("upstream", link.address());
+    let proxy = start(options.clone()).await;
     assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-    assert_eq!(proxy.counter("adopt_patterns_on_upstream").await, 0);
+    eventually(async || proxy.counter("adopt_patterns_on_upstream").await == 0, "the scan").await;
     proxy.terminate();
     ended(&proxy).await;
 
     assert!(takes_directly(&fleet[3], "lock:between").await);
-    let proxy = start(adopting(&fleet)).await;
-    eventually(async || proxy.counter("adopt_patterns_on_upstream").await == 1, "the mark").await;
+    link.set_both(Fault::BlackHole);
+    let proxy = start(options).await;
+    eventually(async || proxy.counter("adopt_patterns_on_upstream").await == 1, "the pattern to count").await;
+
+    link.heal();
+    let is_marked = async || !fleet[0].command(&["KEYS", "*mark:lock*"]).await.items().is_empty();
+    eventually(is_marked, "the scan to succeed").await;
 }

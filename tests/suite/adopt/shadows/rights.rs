@@ -60,9 +60,10 @@ async fn without_the_upstream_each_connection_of_a_user_has_the_rights_that_it_h
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
     let mut shop = log_in(&fleet, &proxy, "shop", "~* +@all").await;
-    let mut pooled = log_in(&fleet, &proxy, "shop", "~* +@all").await;
+    let mut pooled = log_in(&fleet, &proxy, "shop", "~* +@all -getdel").await;
     let mut alice = log_in(&fleet, &proxy, "alice", "~lock:a:* +@all").await;
     assert!(takes(&mut shop, "lock:b:1", "shop").await && takes(&mut alice, "lock:a:1", "alice").await);
+    shop.call(&["GETDEL", "lock:other"]).await;
 
     fleet[3].pause();
     assert!(alice.call(&["DEL", "lock:b:1"]).await.is_error_with("UPSTREAMDOWN"));
@@ -73,7 +74,7 @@ async fn without_the_upstream_each_connection_of_a_user_has_the_rights_that_it_h
 
 #[tokio::test]
 async fn the_manuals_commands_are_enough_and_grant_no_others() {
-    const NEEDED: &str = "~lock:* +eval +evalsha +type +pttl +pexpire +get +set +hget +hset +del";
+    const NEEDED: &str = "~lock:* +eval +evalsha +type +time +pttl +pexpire +get +set +hget +hset +del";
     let fleet = Fleet::start(Kind::any_with(Feature::ReferenceReplies), 4).await;
     let proxy = start(adopting(&fleet)).await;
     let mut client = log_in(&fleet, &proxy, "app", NEEDED).await;
