@@ -5,7 +5,7 @@
 //! refused by name, never guessed. Anything inside it ends as on Redis 7 (Lua 5.1), errors included. A few constructs
 //! that only Dragonfly (Lua 5.4) accepts are supported as well.
 //!
-//! The parser is our own because its depth has to be bounded.
+//! The parser is our own because its depth has to be bounded, and `deny.toml` does not allow the licence of `full_moon`.
 
 mod commands;
 mod evaluator;

@@ -25,6 +25,10 @@
 //! | `key_queue` | serializes this proxy's proposals for one key |
 //!
 //! docs/protocol.md, "Adopted locks", has the histories that rule out simpler designs.
+//!
+//! Each grant is a Paxos register, with the ballots in its record. An internal lock around each change would also
+//! serialize them, but a proxy that dies while holding it leaves a partial write that the next one cannot order without
+//! ballots.
 
 mod age;
 mod doubt;
@@ -192,6 +196,7 @@ impl AdoptedLocks {
             // The client may have pipelined its transaction already.
             code.watch.iter().for_each(|watch| watch.mark_changed());
         }
+
         match served {
             Err(Unserved::NoQuorum(reason)) if execution.count_change == Some(CountChange::Unlatched) => {
                 Err(Unserved::Unrepeatable(reason))
@@ -375,16 +380,19 @@ impl<'a> Execution<'a> {
             Err(error) if self.code.is_one_command() && !self.changes(b"") => return Err(error.into()),
             Err(_) => return Ok(None),
         };
+
         let KeyChange::Take(value, _) = &on_free.change else { return Ok(None) };
         if on_free.count_change.is_some()
             && let Some(served) = Box::pin(self.try_as_waiter()).await
         {
             return Ok(Some(served));
         }
+
         if !self.code.may_begin {
             return Ok(None);
         }
         let Ok(on_own) = self.evaluate(Some(&HeldKey::by_value(value.clone(), 0))) else { return Ok(None) };
+
         // Code that tells a renewal from a take is probably sent by the holder.
         if on_own.change != KeyChange::Nothing && on_own.replies != on_free.replies {
             return Ok(None);
@@ -416,12 +424,14 @@ impl<'a> Execution<'a> {
             Reading::Held(state) => return self.try_on_grant(&state, &read).await,
             Reading::HeldOtherwise(token, left) => (token, left),
         };
+
         self.check_doubt(None)?;
         self.check_watch(Some(&version))?;
         let evaluated = self.evaluate(Some(&HeldKey::by_record(&version, self.locks.usable_ms(left))))?;
         if evaluated.change == KeyChange::Release && !self.patience.precedence.may_delete(&version) {
             return Err(OUTDATED);
         }
+
         if evaluated.change == KeyChange::Release && !self.delete_token(&version).await? {
             return Ok(None);
         }
@@ -450,6 +460,7 @@ impl<'a> Execution<'a> {
         if self.taking.rivalry == Rivalry::MetHolder {
             self.taking.rivalry = Rivalry::Lost;
         }
+
         // Nothing is left to release, so a client that has left is no longer worth a retry.
         self.releases = false;
         if let Some(watch) = self.code.watch.as_ref().filter(|watch| self.code.name == "watch" && watch.is_new()) {
@@ -459,6 +470,7 @@ impl<'a> Execution<'a> {
             };
             watch.register(registration);
         }
+
         self.check_watch(None)?;
         if let Some(watcher) = self.code.registration() {
             self.locks.check_registration(watcher, &Box::pin(self.locks.read_counters(resource)).await?)?;
@@ -470,6 +482,7 @@ impl<'a> Execution<'a> {
             }
             self.join_race();
         }
+
         if self.taking.has_attempted && evaluated.change != KeyChange::Nothing {
             // The votes were split: rivals that retry at the same time split them again.
             self.back_off().await?;
@@ -550,6 +563,7 @@ impl<'a> Execution<'a> {
             self.note_refusal(state, read.with(|records| records.asked));
             return Ok(unchanged(refusal));
         }
+
         self.check_doubt(Some(state.latest()))?;
         if let Some(doubt) = self.doubt.take_if(|doubt| doubt.is_decided_by(state)) {
             return Box::pin(self.resolve(*doubt, state.latest())).await;
@@ -557,6 +571,7 @@ impl<'a> Execution<'a> {
         if self.hold_back(state).await? {
             return Ok(None);
         }
+
         let mut on_grant = self.evaluate_grant(state);
         if let Ok(Some(evaluated)) = &on_grant
             && self.is_renewing_take(evaluated)
@@ -564,6 +579,7 @@ impl<'a> Execution<'a> {
         {
             return tried;
         }
+
         if let Ok(Some(evaluated)) = &mut on_grant {
             self.keep_later_expiry(state, &mut evaluated.change).await;
         }
@@ -587,17 +603,20 @@ impl<'a> Execution<'a> {
             Err(error) if state.is_chosen() => return Err(error),
             Ok(None) | Err(_) => (Proposal::Confirm, None),
         };
+
         let start_by = if self.doubt.is_some() {
             None
         } else {
             self.releases = matches!(proposal, Proposal::Release);
             self.start_by(evaluated.as_ref().and_then(|evaluated| evaluated.count_change))?
         };
+
         if let Some(left) = about_to_expire(state) {
             // If the records expired between the two phases, the outcome would be unknown.
             sleep(left).await;
             return Ok(None);
         }
+
         if evaluated.is_none() && self.doubt.is_none() {
             return Box::pin(self.confirm(state, read)).await;
         }
@@ -650,6 +669,7 @@ impl<'a> Execution<'a> {
             }
             _ => {}
         }
+
         self.held_back = Some(record.clone());
         sleep(delay).await;
         Ok(true)
@@ -763,6 +783,7 @@ impl<'a> Execution<'a> {
                 return if self.guard.is_none() && left <= ADOPTED_STALL_TIME { Err(CONTENDED) } else { Ok(false) };
             }
         }
+
         if !state.is_idle() && !self.releases {
             self.locks.rescue_from_read_only(&self.code.resource, state.latest(), read);
         }
@@ -796,6 +817,7 @@ impl<'a> Execution<'a> {
         if let Some(tried) = Box::pin(self.try_on_minority(read, grants)).await {
             return tried;
         }
+
         if answered.len() < read.quorum.needed() || self.is_stalled(read, None, Duration::MAX) {
             return Err(Unserved::NotRun(reason));
         }

@@ -3,6 +3,8 @@
 //! No other module reads a clock for those. Production uses a system clock that keeps running during suspend
 //! (`CLOCK_BOOTTIME` on Linux), because a proxy that resumes must know how much of a lock's validity has elapsed. The
 //! simulation derives each proxy's clock from tokio's paused one, which advances only when every task is idle.
+//!
+//! Work without socket I/O, such as counting a batch of votes, reads the clock once.
 
 use std::cell::Cell;
 use std::fmt::Debug;

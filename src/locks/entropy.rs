@@ -1,4 +1,7 @@
 //! The source of randomness, which is injected like the clock.
+//!
+//! Two proxies restored from one machine snapshot must not generate the same tokens. So the buffer of random bytes
+//! holds 32 tokens' worth and is used for at most 1 ms, and each token has its creation time in nanoseconds mixed in.
 
 use std::cell::RefCell;
 use std::fmt;

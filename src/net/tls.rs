@@ -6,6 +6,9 @@
 //! one at a time.
 //!
 //! The TLS stream is in `encrypted`.
+//!
+//! A validity is computed when its reply is sent, and encryption cannot be undone. So nothing is encrypted until the
+//! socket is writable, and a lock's reply is encrypted separately.
 
 mod expiry;
 pub(crate) mod fields;

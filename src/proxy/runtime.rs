@@ -1,4 +1,9 @@
 //! Construction of the tokio runtime.
+//!
+//! These gave no gain beyond the benchmark's noise, with 64 connections or 1,000: another allocator, sending a batch as
+//! soon as it has 16 to 128 operations, reading before a socket is reported readable, shorter event loop iterations,
+//! and a runtime without workers. Busy-polling cuts a single client's latency by a fifth, but takes half of the CPU,
+//! which the primaries may need.
 
 use std::io;
 use std::thread::available_parallelism;

@@ -76,6 +76,7 @@ async fn serve(service: Arc<Service>, socket: Socket, peer: Peer, origin: Origin
         // Boxed, so that the wait's memory is freed before the session begins.
         Box::pin(upstreams.refresh_auth_requirement()).await;
     }
+
     // Boxed: a future reserves space for a value at every move.
     let session = Box::new(Session::new(service, socket, &peer, origin, id));
     let client = session.connection.client();
@@ -309,6 +310,7 @@ impl Session {
             Some(relay) if self.client.needs_input => relay.send_len() < self.service.limits.buffer_bytes,
             Some(_) => self.client.input.len() < self.service.limits.buffer_bytes,
         };
+
         match self.client.stage {
             ClientStage::Open => has_capacity && !self.client.is_closing,
             // Further input is discarded, but EOF still matters to the in-flight commands.
@@ -399,6 +401,7 @@ impl Session {
         if self.client.needs_input {
             return;
         }
+
         let now = self.service.clock.now();
         for _ in 0..REQUESTS_PER_YIELD {
             if !self.can_accept_request() {
@@ -463,6 +466,7 @@ impl Session {
         {
             return self.refuse(error);
         }
+
         match route {
             Route::Lock(command @ (LockCommand::Adoption(_) | LockCommand::Switch(_))) => self.enter(command, now),
             Route::Lock(_) if !self.service.coordinator.has_primaries() => {
@@ -621,6 +625,7 @@ impl Session {
         if let Some((histogram, read_at)) = completed.timer {
             histogram(&self.service.counters.durations).record(now.since(read_at));
         }
+
         self.idle.touch();
         self.held.note(completed.op, &completed.settled, now);
         if let Some(relay) = &mut self.relay {
@@ -656,6 +661,7 @@ impl Session {
         if received == Received::Bytes {
             self.idle.touch();
         }
+
         if received != Received::Nothing {
             self.take_upstream_replies();
         }
@@ -666,6 +672,7 @@ impl Session {
                 self.perform(event);
             }
         }
+
         if let Some(relay) = &mut self.relay {
             relay.propagate_eof(&mut self.client, self.in_flight);
         }
@@ -853,6 +860,7 @@ impl Session {
                 self.stop_after_reply();
             }
         }
+
         self.write_relayed();
         let unread = self.replies.unwritten_bytes();
         if unread > self.service.limits.output_buffer_bytes {
@@ -874,12 +882,14 @@ impl Session {
             // A lock command is in flight, so no upstream reply is expected: these are pushes, which need not wait.
             return self.interject();
         }
+
         if !view.has_replies
             // The replies ahead of an oversized one may just have been written, so it can start streaming.
             && let Some(event) = relay.flush_partial_reply(&view)
         {
             self.perform(event);
         }
+
         let is_last = self.ends_with_reply();
         while self.client.stage != ClientStage::Broken
             && self.replies.is_empty()
@@ -1137,6 +1147,7 @@ impl Session {
         if has_run {
             locks.finish();
         }
+
         self.write_last_replies().await;
         if let Some(mut relay) = relay {
             has_run |= relay.finish(unsent).await;
@@ -1145,6 +1156,7 @@ impl Session {
                 locks.close();
             }
         }
+
         if has_run {
             locks.finish();
         }
@@ -1166,6 +1178,7 @@ impl Session {
                 }
             }
         }
+
         if self.client.stage == ClientStage::Broken {
             return;
         }
@@ -1174,6 +1187,7 @@ impl Session {
             Ok(()) => closing::linger(&mut self.client.socket, self.service.drain.has_begun()).await,
             Err(error) => Err(error),
         };
+
         if let Err(error) = &result {
             tracing::debug!(%error, "the client disconnected before its last replies were delivered");
         }

@@ -15,6 +15,9 @@
 //!
 //! Only this crate uses the `redis-protocol` crate, to encode frames that the proxy builds itself and to
 //! compute hash slots.
+//!
+//! Its decoder has no limits, and recurses for each level of nesting. It encodes null arrays as null bulk strings, so
+//! this crate encodes those itself, and also grants, to avoid an allocation.
 
 mod answer;
 mod boundary;

@@ -116,12 +116,73 @@ fn a_module_names_only_modules_before_it() {
     }
 }
 
+/// The imports from one module of a folder to a later one.
+const UPWARD_IMPORTS: [(&str, &str, &str); 7] = [
+    // A lock's age is known from this proxy's last write.
+    ("locks/adopted", "age", "last_write"),
+    // A proposal returns what these modules go on with, and they propose in turn.
+    ("locks/adopted", "proposal", "doubt"),
+    ("locks/adopted", "proposal", "ending"),
+    ("locks/adopted", "proposal", "expiry"),
+    ("locks/adopted", "proposal", "last_write"),
+    // A shared connection finds that the upstream has restarted, and retires the others.
+    ("proxy/relay", "sharing", "selection"),
+    // The estimate of a client's locks reads the replies of its commands.
+    ("proxy/session", "session_locks", "lock_commands"),
+];
+
+#[test]
+fn a_module_of_a_folder_imports_only_modules_before_it() {
+    let sources = sources(&["src"]);
+    let mut found = BTreeSet::new();
+    for folder in ["locks/adopted", "proxy/relay", "proxy/adoption", "proxy/session"] {
+        let order = order(folder);
+        let position = |module: &str| order.iter().position(|listed| listed == module);
+        let absolute = format!("crate::{}::", folder.rsplit('/').next().expect("a name"));
+
+        for source in sources.iter().filter(|source| !source.is_test()) {
+            let Some(own) = source.module_in(folder) else { continue };
+            let later = &order[position(own).unwrap_or_else(|| panic!("{folder}/{own} is not listed")) + 1..];
+            let is_child = source.path == format!("src/{folder}/{own}.rs");
+            let is_imported = |module: &&String| {
+                source.program().any(|(_, line)| {
+                    line.contains(&format!("{absolute}{module}::"))
+                        || is_child && line.contains(&format!("super::{module}::"))
+                })
+            };
+            found.extend(later.iter().filter(is_imported).map(|module| (folder, own, module.clone())));
+        }
+    }
+
+    assert_eq!(found, UPWARD_IMPORTS.iter().map(|(folder, from, to)| (*folder, *from, (*to).to_owned())).collect());
+}
+
+/// Otherwise another module could touch all of its fields.
+#[test]
+fn the_methods_of_a_type_are_in_its_own_folder() {
+    let sources = sources(&["src"]);
+    for (name, home) in [
+        ("Session", "src/proxy/session.rs"),
+        ("Service", "src/proxy/session/service.rs"),
+        ("UpstreamRelay", "src/proxy/relay/client"),
+        ("Adoption", "src/proxy/adoption"),
+        ("Interceptor", "src/proxy/adoption/interceptor"),
+        ("Coordinator", "src/locks/coordinator"),
+        ("AdoptedLocks", "src/locks/adopted"),
+    ] {
+        let has_methods = |source: &&Source| !source.is_test() && source.text.contains(&format!("\nimpl {name} {{"));
+        let paths: Vec<&str> = sources.iter().filter(has_methods).map(|source| source.path.as_str()).collect();
+        assert!(!paths.is_empty() && paths.iter().all(|path| path.starts_with(home)), "{name}: {paths:?}");
+    }
+}
+
 /// The calls from one of the coordinator's modules to a later one.
-const CALLBACKS: [(&str, &[&str]); 4] = [
+const CALLBACKS: [(&str, &[&str]); 3] = [
+    // Reports name the connection that a lock is bound to.
     ("reporting", &["bound_since"]),
     // No repair or reclaim may follow a delete.
     ("deletes", &["cancel_repair", "grace_of", "submit_reclaim"]),
-    ("keeping", &["confirm_for_repair"]),
+    // A request must not overtake the waiters.
     ("acquire", &["acquire_in_queue", "may_have_to_yield", "sample_signs", "yield_to_others"]),
 ];
 

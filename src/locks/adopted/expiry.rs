@@ -262,6 +262,7 @@ impl AdoptedLocks {
                 break lock.is_whole(self.coordinator.clock().now());
             }
         };
+
         if lock.window.ttl.as_millis() > self.coordinator.rules().drift.life_for(expiry.asked_ms, ADOPTED_ACQUIRE_MS)
             && let Some(record) = AdoptedRecord::of_token(lock.grant.token())
         {

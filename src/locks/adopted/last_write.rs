@@ -122,17 +122,20 @@ impl Execution<'_> {
         if !knows_expiry || left_ms <= ADOPTED_ACQUIRE_MS || last.round.quorum() != coordinator.quorum() {
             return Ok(None);
         }
+
         let state = GrantState::assumed(&last.record, Duration::from_millis(left_ms), last.round.quorum());
         // The promise does not compare the expiry.
         let Some(evaluated) = self.evaluate_grant(&state).ok().flatten().filter(|it| it.consulted < Consulted::Expiry)
         else {
             return Ok(None);
         };
+
         let Ok(Some(proposal @ (Proposal::Write(..) | Proposal::Release))) =
             self.proposal_for(&evaluated.change, &state)
         else {
             return Ok(None);
         };
+
         if self.is_renewing_take(&evaluated) && !is_due(&evaluated, &state) {
             return Ok(None);
         }
@@ -140,6 +143,7 @@ impl Execution<'_> {
         if self.guard.is_none() {
             return Ok(None);
         }
+
         self.releases = matches!(proposal, Proposal::Release);
         let start_by = self.start_by(evaluated.count_change)?;
         match self.locks.propose(resource, &state, Source::LastWrite(&last.round, now), proposal, start_by).await? {

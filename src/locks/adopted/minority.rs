@@ -139,6 +139,7 @@ impl Execution<'_> {
         if candidates.iter().any(|it| !it.has_tombstone) {
             candidates.retain(|it| !it.has_tombstone);
         }
+
         if let Some(tried) = self.answer_without_quorum(&candidates, read).await {
             return Some(tried);
         }

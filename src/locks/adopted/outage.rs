@@ -124,6 +124,7 @@ impl Execution<'_> {
         if self.client.has_left() {
             client.leave();
         }
+
         let release = async move {
             let mut execution = Execution::new(&locks, &code, max_ttl, &client, patience);
             execution.releases = true;

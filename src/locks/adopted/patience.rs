@@ -107,6 +107,7 @@ impl AdoptedLocks {
             let time = if precedence.is_prompt(began) { last.grant_time.latest() } else { *written };
             !last.is_outdated && (time <= cutoff || ptr::eq(last.client.as_ptr(), client))
         };
+
         let last_write = self.last_writes.find_dated(&code.resource, began);
         let last_write = last_write.filter(precedes).map(|(last, _)| last);
         if let Some(last) = &last_write {
@@ -232,6 +233,7 @@ impl Execution<'_> {
             Ok(_) => None,
             Err(_) => return self.note_failed_take(),
         };
+
         if let Some(record) = written {
             last_writes.update(&self.code.resource, &record, |last| last.client = Arc::downgrade(client));
         }
@@ -263,6 +265,7 @@ impl Execution<'_> {
             Outlook::Outage if self.patience.has_waited => Outlook::Stall,
             outlook => outlook,
         };
+
         if now.after(pause) >= self.horizon(outlook) || self.try_yield() {
             return false;
         }

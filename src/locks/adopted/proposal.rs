@@ -208,6 +208,7 @@ impl AdoptedLocks {
         let basis = Basis { started: self.coordinator.clock().now(), sighting, give_up: start_by };
         let latest = state.latest();
         let Some(ballot) = state.next_ballot() else { return Ok(Proposed::Lost) };
+
         // The first proposal exposes the grant, so the watchers of the free key have to learn of it before. A take
         // that this proxy has completed has notified them.
         let is_first = latest.accepted() == 0 && !latest.is_released() && matches!(source, Source::Read(_));
@@ -217,6 +218,7 @@ impl AdoptedLocks {
             Ok(promised) => promised,
             Err(failed) => return Ok(failed),
         };
+
         if let Some(counters) = counters.transpose().map_err(Unserved::NotRun)?
             && Box::pin(self.notify_of_grant(resource, latest, &counters)).await.map_err(Unserved::NotRun)?
                 == Notified::GrantIsGone
@@ -224,6 +226,7 @@ impl AdoptedLocks {
             self.delete_leftovers(resource, latest, sighting);
             return Ok(Proposed::Lost);
         }
+
         // A primary rounds the time to live down.
         let left_ms = u64::try_from(state.left().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
         let unchanged_ttl = Ttl::clamped(left_ms.saturating_add(DRIFT_MARGIN_MS));
@@ -383,6 +386,7 @@ impl AdoptedLocks {
             let found = state.expected_on(node);
             (found.clone(), if found == state.latest() { usual.clone() } else { found.promising(ballot) })
         };
+
         let round = self.submit_revision(resource, state.quorum(), started, |node| {
             let (found, record) = records(node);
             Some(Revision::Replace { found, record })
@@ -390,6 +394,7 @@ impl AdoptedLocks {
         if self.is_applied(&round, give_up).await {
             return Ok(Ok(round.with(|votes| votes.applied)));
         }
+
         // Behind a balancer, the last write is often outdated. A silent member must not delay the read that follows.
         let is_outdated = matches!(source, Source::LastWrite(..))
             && round.with(|votes| votes.rejected.len()) >= state.quorum().blocking();
@@ -398,6 +403,7 @@ impl AdoptedLocks {
         if !(is_outdated || has_waited && has_quorum) {
             self.await_rest(&round, give_up).await;
         }
+
         // Other proposers wait for a promise that is left behind. Rivals write the same record for the same ballot, so
         // it is taken back only where it is known to be ours.
         let (applied, rejected) = round.with(|votes| (votes.applied, votes.rejected));
@@ -408,6 +414,7 @@ impl AdoptedLocks {
             });
             self.delete_leftovers(resource, state.latest(), sighting);
         }
+
         let reason = self.explain_round(&round);
         if is_outdated || applied.union(rejected).len() >= state.quorum().needed() || reason.is_transient() {
             Ok(Err(Proposed::unpromised(&round, source, state.latest())))
@@ -547,6 +554,7 @@ impl AdoptedLocks {
             clock: self.coordinator.clock(),
             voters,
         };
+
         let round = SingleRound::new(tally, quorum);
         for (id, node) in self.coordinator.nodes(quorum) {
             if let Some(revision) = revision(id).map(Box::new) {

@@ -53,6 +53,7 @@ impl Execution<'_> {
         if has_yielded && self.guard.is_none() {
             self.guard = self.locks.proposals.try_lock(&self.code.resource);
         }
+
         if self.guard.is_none() {
             let quiet = (QUIET_ROUND_TRIPS * coordinator.round_trip()).min(SafetyBounds::PROMPT / 2);
             sleep(if has_yielded { Duration::ZERO } else { quiet }).await;

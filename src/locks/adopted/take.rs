@@ -109,12 +109,14 @@ impl AdoptedLocks {
             counter_read = Some(self.submit_counter_read(acquire.resource()));
             attempt
         };
+
         let decided = self.attempt_adopted(request, is_first, start, client).await;
         let attempt = match self.granted(acquire, decided, client)? {
             Ok(attempt) => attempt,
             Err(TakeOutcome::Held(_)) => return Ok(TakeOutcome::Held(retry.and_then(|round| self.holder_of(&round)))),
             Err(outcome) => return Ok(outcome),
         };
+
         let counters = match counter_read {
             Some(read) if is_unwatched(&attempt, &read).await => WatchTally::default(),
             _ => Box::pin(self.read_counters(acquire.resource())).await?,
@@ -140,6 +142,7 @@ impl AdoptedLocks {
             Ok(reserved) => reserved,
             Err(outcome) => return Ok(outcome),
         };
+
         // Deleting the reservation would delete the grant in any state. From here on it is withdrawn like any take.
         attempt.token = record.token();
         let ValidityWindow { started, ttl, drift } = attempt.key.round.window;
@@ -197,11 +200,13 @@ impl AdoptedLocks {
             }
             attempt
         };
+
         let decided = self.attempt_adopted(request, options.is_first, start, client).await;
         let attempt = match self.granted(acquire, decided, client)? {
             Ok(attempt) => attempt,
             Err(outcome) => return Ok(Err(outcome)),
         };
+
         let counters = self.read_counters(acquire.resource()).await?;
         if let Some(watcher) = request.watcher {
             self.check_registration(watcher, &counters)?;
@@ -228,6 +233,7 @@ impl AdoptedLocks {
             Attempted::NotRun(reason) => (Decided::no_quorum(reason), Unserved::NotRun),
             Attempted::Decided(unsettled) => (unsettled, Unserved::NoQuorum),
         };
+
         match self.coordinator.counted(request, unsettled, client) {
             Acquired::NoQuorum(reason) => Err(failure(reason)),
             _ => Ok(Err(TakeOutcome::Lost)),
@@ -255,6 +261,7 @@ impl AdoptedLocks {
                 return Err(self.coordinator.explain_too_late(attempt.key.round.report()).into());
             }
         }
+
         let Acquired::Granted(grant) = self.coordinator.counted(&request.acquire, Decided::Granted(attempt), client)
         else {
             return Ok(TakeOutcome::Lost);
@@ -279,6 +286,7 @@ impl AdoptedLocks {
                 Attempted::Decided(decided)
             };
         }
+
         if let Err(reason) = self.coordinator.enter(client, &request.resources).await {
             return Attempted::NotRun(reason);
         }
@@ -304,6 +312,7 @@ impl AdoptedLocks {
             AcquireVerdict::Split => self.coordinator.explain(key.round.report()),
             _ => Box::pin(self.without_minority(&attempt, self.coordinator.failure_reason(&key.round, verdict))).await,
         };
+
         let may_retry = verdict == AcquireVerdict::Split || reason.is_transient();
         if !may_retry && may_hold(&attempt).len() < key.round.quorum.needed() {
             return Attempted::NotRun(reason);
@@ -312,6 +321,7 @@ impl AdoptedLocks {
         if may_retry && Box::pin(self.withdraw_unconfirmed(&mut attempt, reason.is_transient())).await {
             return split.map_or(Attempted::Void, Attempted::Decided);
         }
+
         if split.is_some() && Box::pin(self.confirm_own(&attempt, client)).await {
             return Attempted::Decided(Decided::Granted(attempt));
         }
@@ -365,6 +375,7 @@ impl AdoptedLocks {
         if may_hold.len() < round.quorum.needed() {
             return true;
         }
+
         // The answers to a release would not count before the change is complete.
         let mut membership_backoff = MembershipBackoff::default();
         while members_change && membership_backoff.pause().await {
@@ -377,6 +388,7 @@ impl AdoptedLocks {
                 break;
             }
         }
+
         // A promise changes the record, so a primary that deletes it as it was written has not taken part in a
         // confirmation.
         self.coordinator.counters().withdrawals_sent.add(may_hold.len() as u64);

@@ -3,6 +3,13 @@
 //! Each key has its own round. The rounds run concurrently, and their requests to one primary are sent in one batch.
 //! The first round that fails decides the attempt, and dropping the attempt withdraws all of its records. No lock is
 //! held while waiting for another, so two commands with overlapping keys cannot deadlock.
+//!
+//! A take-over may arrive late, from a stalled load balancer, while its client has retried elsewhere. So it first
+//! checks whether its client has disconnected. Its records are deleted only once the client has used the new token, or
+//! after `max_ttl_ms`, because until then another grant of the same owner may depend on them.
+//!
+//! An RMLOCK's turns do not double without a limit. That would serve it on any busy keys, but keep the free ones from
+//! other clients for as long as the longest hold.
 
 pub(crate) mod contest;
 pub(crate) mod hints;

@@ -3,6 +3,9 @@
 //! `extend` runs one extension. `leases` registers the session locks, `renewals` extends them, and `resume` binds a held
 //! lock to a connection. An extension that finds a record missing starts a `repair` or, in a grace period, a `reclaim`.
 //! `finality` keeps repairs from reviving a token that has ended, and `strays` deletes the records in their way.
+//!
+//! One task renews all session locks, with one timer structure. Renewals that are due together are sent in one batch,
+//! earliest expiry first.
 
 pub(crate) mod extend;
 mod finality;

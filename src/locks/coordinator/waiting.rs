@@ -5,6 +5,9 @@
 //!
 //! A waiter is a future in its client's task, not a separate task. Dropping it leaves the queue and notifies the next
 //! waiter.
+//!
+//! One mutex guards all queues. Joining and waking take microseconds, and while no proxy has waiters a lock command
+//! costs one atomic load. One task runs all timers and notices, so an idle waiter costs no wake-ups.
 
 mod chores;
 mod findings;

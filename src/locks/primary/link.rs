@@ -14,6 +14,12 @@
 //!
 //! The logic does no I/O: [`Link`] is the state that outlives connections, and
 //! [`Connection`](connection::Connection) is the state machine of one. `driver` runs both on tokio.
+//!
+//! The link enforces the timeouts: every ticket is cast by a reply, a deadline, a lost connection or a drop, so rounds
+//! need no timers. Any received byte shows that the primary is alive, since one reply may have hundreds of megabytes.
+//!
+//! The marker is read in every batch instead of being tracked with `CLIENT TRACKING`, because Dragonfly's invalidation
+//! arrives after replies that the loss has already affected.
 
 pub(crate) mod connection;
 pub(crate) mod control;

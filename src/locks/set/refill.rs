@@ -20,6 +20,9 @@
 //! complete, the quarantine still ends after its full length, and only the fencing `counters` are copied.
 //!
 //! This module does no I/O: `servers` sends the requests.
+//!
+//! A refill uses connections of its own, so that its large replies do not delay lock operations. It falls back to a
+//! link if new connections reach another server.
 
 mod calls;
 mod census;

@@ -68,6 +68,7 @@ impl Claim {
             sleep(began.elapsed().max(CLAIM_PAUSE)).await;
             flag = self.read().await?;
         }
+
         if let Some(flag) = flag {
             self.note(flag);
         }

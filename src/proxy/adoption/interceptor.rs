@@ -137,6 +137,7 @@ impl Interceptor {
             let is_whole = prepare_script_command(input, head, is_hidden);
             return if !is_whole && input.len() <= limit { Verdict::ReadMore } else { Verdict::Pass };
         }
+
         if asks_for_topology(head) && !relays_all {
             return self.refuse_topology(head, view);
         }

@@ -62,6 +62,7 @@ pub(super) fn on_primaries(
         counters.adopted_noquorum.increment();
         failure(reason, may_be_resent)
     };
+
     let reply = match served {
         Ok(Served { evaluated, lock, .. }) => {
             counters.adopted_commands.increment();

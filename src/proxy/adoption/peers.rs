@@ -298,6 +298,7 @@ impl Peers {
         if state.seen.contains(&(sender, id)) {
             return None;
         }
+
         state.seen.truncate(PEERS);
         state.seen.push_front((sender, id));
         match kind {

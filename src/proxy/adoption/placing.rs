@@ -115,6 +115,7 @@ impl Placing<'_> {
         if let Some(database) = claimant {
             return Box::pin(self.run_in_other_database(database, found, lacks_expiry)).await.map(Some);
         }
+
         if begins_on_upstream {
             if lacks_expiry && self.has_unshadowed_company() {
                 return Err(self.refuse(CommandError::AdoptedNoExpiry(shown(self.key()))));
@@ -201,6 +202,7 @@ impl Placing<'_> {
         if !may_begin && outcome.change.ttl_ms().is_some() {
             self.adoption.switches.of(self.key()).for_each(Pattern::note_renewal);
         }
+
         if has_shadow && entry.is_some_and(|entry| entry.ends <= Instant::now()) && outcome.change.ttl_ms().is_some() {
             return Err(failure(TOO_SLOW, outcome.is_repeatable));
         }
@@ -321,6 +323,7 @@ impl Placing<'_> {
             self.client.wait_cancelled().await;
             sleep(UPSTREAM_HANG_TIME).await;
         };
+
         let reply = tokio::select! {
             reply = self.link.ask(self.code.enclosed(on_free)) => reply,
             () = abandoned => None,
@@ -335,6 +338,7 @@ impl Placing<'_> {
         let [version, replies @ ..] = &elements[..] else {
             return Err(self.code.as_own_error(&reply).unwrap_or(Reply::Relayed(reply)));
         };
+
         self.code.observe_on_upstream(text_in(version));
         if self.code.is_aborted() {
             return Err(Reply::NullArray);

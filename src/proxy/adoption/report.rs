@@ -43,6 +43,7 @@ pub(crate) async fn report(pattern: Option<Bytes>, user: Option<&User>, adoption
             ]));
         }
     }
+
     let (mut relayed, is_incomplete) = adoption.survey.patterns(&adoption.scripts);
     relayed.retain(|_, found| user.is_none_or(|user| user.rights.inspect.matches(&found.example)));
     map([
@@ -118,6 +119,7 @@ fn entry(pattern: &[u8], found: &Surveyed) -> Reply {
         }
         Verdict::Accepted => found.doubt().map_or(("yes", ""), |doubt| ("unknown", doubt)),
     };
+
     map([
         ("pattern", bulk(pattern)),
         ("example", bulk(&found.example)),

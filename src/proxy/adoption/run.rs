@@ -74,11 +74,13 @@ impl AdoptedReply {
             Some(Ok(replies)) => replies.next().cloned().unwrap_or(Reply::OK),
             None => Reply::Null,
         };
+
         let mut element = |element: &ExecElement| match element {
             ExecElement::Lock(lock) => next(*lock),
             ExecElement::Sum(locks) => locks.iter().map(|lock| next(*lock)).fold(Reply::Integer(0), add),
             ExecElement::Upstream(reply) => Reply::Relayed(reply.clone()),
         };
+
         match &self.shape {
             ReplyShape::Command(only) => element(only),
             // If nothing was executed, EXEC itself fails, because client libraries treat any array as success.
@@ -137,11 +139,13 @@ pub(crate) async fn run(
             return Outcome::Reply(Box::pin(watchdog::renew(renewals, link, adoption)).await);
         }
     };
+
     let mut outcomes = join_all(codes.iter().map(|code| serve(code, link.as_ref(), &adoption, &presence))).await;
     if turn.is_some() || outcomes.len() > 1 {
         let turn = OptionFuture::from(turn).shared();
         join_all(outcomes.iter_mut().map(|outcome| outcome.keep_until(turn.clone(), &adoption))).await;
     }
+
     let reply = AdoptedReply { outcomes, shape };
     if reply.outcomes.iter().all(|outcome| outcome.change == KeyChange::Nothing && outcome.deferred.is_empty()) {
         return Outcome::Reply(reply.written());

@@ -155,6 +155,7 @@ impl Switches {
             mark: Mark::new(locks, text),
             claim: Claim::new(locks, text, max_ttl.clone()),
         };
+
         Arc::new(Self {
             locks: Arc::clone(locks),
             adopt: Arc::clone(adopt),

@@ -414,6 +414,7 @@ impl UpstreamRelay {
             database,
             probe,
         };
+
         self.mode = Mode::new(options.version);
         match self.lines.open(&self.upstreams, options) {
             Ok(opened) => self.opened(Ok(opened)),
@@ -491,6 +492,7 @@ impl UpstreamRelay {
             self.recheck_gate = true;
             return;
         }
+
         let interest = self.interest(buffer_bytes);
         let minds_hang = self.minds_hang();
         let linked = linked(self.link.as_deref_mut());

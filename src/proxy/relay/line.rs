@@ -7,6 +7,9 @@
 //!
 //! A client moves only between two requests and after all replies have arrived, so its commands run in order. Later
 //! requests of other clients are briefly held back during the move (`moves`).
+//!
+//! Sharing is off by default, because a multiplexing relay has to know every command, and mishandles the next one that
+//! a server adds.
 
 use std::future::{pending, ready};
 use std::io;

@@ -8,6 +8,9 @@
 //! look alike until the proxy writes something, which the host of a departed client answers with a reset. A reset
 //! after a grant proves nothing, because the client may have read the grant first. So the proxy probes with a single
 //! byte, and withdraws only grants that it has not written when the reset arrives.
+//!
+//! During a drain, a client is disconnected right after its next reply, so that it sees the EOF before it sends another
+//! request.
 
 use std::io;
 use std::time::Duration;

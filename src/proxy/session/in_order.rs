@@ -8,6 +8,8 @@
 //!
 //! tokio has no priorities either, so a link's replies and a renewal's timer would wait behind every runnable client. While
 //! there are very many, they wait in a [`Lobby`] instead, and all other tasks get a turn after each batch.
+//!
+//! Worker threads can still race, except with `worker_threads: 1`.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

@@ -2,6 +2,8 @@
 //!
 //! A late timestamp would let a stale release end the next holder's lock. Input that waited in the socket under
 //! backpressure therefore gets the earliest time at which it can have arrived.
+//!
+//! A transaction has the time of its `EXEC`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -15,7 +15,7 @@
 //! * [`fence()`]: a number is settled only where a quorum granted and accepted it, and drawn again only as the rules
 //!   say.
 //!
-//! A connection's upstream mode is private to the session, so its target is there, in `session::mode::model`.
+//! A connection's upstream mode is private to the relay, so its target is there, in `relay::client::mode::model`.
 
 mod command;
 mod fence;

@@ -10,6 +10,9 @@
 //!
 //! A lock may have about a thousand permits, and reading them must not delay other clients. They are therefore read in
 //! ranges, and full scans run for one client at a time.
+//!
+//! Always trying a random permit before the read would be as fast as a plain lock while permits are free, but cost a
+//! round trip whenever that permit is taken.
 
 use std::collections::BTreeSet;
 use std::iter::once;

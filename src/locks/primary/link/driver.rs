@@ -1,5 +1,12 @@
 //! Runs a link on tokio: dials the primary, moves bytes between the socket and the [`Connection`], runs its timer, and
 //! reconnects with exponential backoff.
+//!
+//! The links to all primaries share a task (one for each of `links_per_primary`), since every operation goes to all of
+//! them. Before it writes, a link yields to every ready task, so that batches fill. A panic in one link closes only its
+//! connection.
+//!
+//! A yield does not poll the sockets if another worker has the I/O driver. So before a link times out a request, it
+//! asks the kernel for unread input.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

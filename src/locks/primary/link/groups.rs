@@ -9,6 +9,8 @@
 //!
 //! A server can reject the whole call because of one key, for example one that its ACL denies. Nothing has been
 //! executed in that case: each operation is resent separately, and grouping is suspended for a while.
+//!
+//! Extensions of single locks do not use `PEXPIRE … GT`, which servers before Redis 7.0 lack.
 
 use std::ops::Range;
 use std::{iter, ptr};

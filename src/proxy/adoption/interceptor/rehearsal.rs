@@ -71,6 +71,7 @@ impl RelayedSequence {
         {
             report(watched, transaction_error(watched, WATCHED_ALONE));
         }
+
         for code in &self.queued {
             let is_mixed = self.watched.is_none() && (uses_data || self.has_publish);
             if is_mixed && code.is_take(adoption.coordinator.wall_clock_ms()) {
@@ -97,6 +98,7 @@ impl Interceptor {
         if !is_judged || input.len() > self.adoption.limits.request_bytes && !head.word(0).starts_with(b"evalsha") {
             return None;
         }
+
         let Some(words) = words_in(input) else {
             return (input.len() <= self.adoption.limits.request_bytes).then_some(Verdict::ReadMore);
         };
@@ -106,6 +108,7 @@ impl Interceptor {
         if !view.can_accept_local() {
             return Some(Verdict::Wait);
         }
+
         if view.state() != ConnectionState::Normal || !self.adoption.rehearsals.begin_asking_for(digest) {
             return None;
         }
@@ -136,6 +139,7 @@ impl Interceptor {
         } else {
             words_in(inspected).ok_or(too_long).and_then(|words| self.judge(&words, inspected, view))
         };
+
         if let Err(error) = judged {
             let keys: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
             self.adoption.report_future_refusal(&keys, &shown(head.word(0)), &error);
@@ -173,6 +177,7 @@ impl Interceptor {
         if let Some(digest) = unseen {
             self.adoption.rehearsals.note_unseen(digest, words, database);
         }
+
         // An operator's GET in the wrong database must not prevent the switch.
         if !code.is_read_only() || (unseen.is_some() && code.name == "evalsha") {
             let name = code.resource.as_bytes();

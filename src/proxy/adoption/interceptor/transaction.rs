@@ -145,6 +145,7 @@ impl Interceptor {
             }
             (TransactionStage::Queuing | TransactionStage::Aborted, _) => true,
         };
+
         if !is_intercepted {
             return None;
         }
@@ -241,6 +242,7 @@ impl Interceptor {
             _ if is_watched => read().and_then(|parts| transaction.queue(parts)),
             _ => Err(transaction_error(watched, WATCHED_ALONE)),
         };
+
         match (&taken, transaction.stage) {
             // Queuing → Aborted.
             (Err(_), Queuing) => transaction.stage = Aborted,

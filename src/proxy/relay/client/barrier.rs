@@ -279,6 +279,7 @@ impl UpstreamRelay {
         let RequestGate::Holding(pending) = std::mem::replace(&mut self.gate, RequestGate::Open) else {
             return RelayStep::Continue;
         };
+
         let is_known = self.is_confirmed(session) && !self.mode.needs_barrier() && !needs_merge(&pending);
         let event = match reached {
             Some(_) if is_known => Some(RelayEvent::Routed(pending)),
@@ -434,6 +435,7 @@ impl UpstreamRelay {
             }
             return None;
         }
+
         let name = request.arguments.first().map(|name| String::from_utf8_lossy(name).to_ascii_lowercase());
         let reply = match route(session, SessionMode::Open, request) {
             // As in Redis, arity is checked before the connection's state.
@@ -443,6 +445,7 @@ impl UpstreamRelay {
             }
             _ => not_in_subscription(&name.unwrap_or_default()),
         };
+
         if state == ConnectionState::Transaction {
             self.mode.poison();
         }
@@ -459,11 +462,13 @@ impl UpstreamRelay {
             // Another user might lack the rights for the queued lock commands, and EXEC would then run only in part.
             return self.refuse_misplaced(session, ConnectionState::Transaction, request);
         }
+
         let is_hello = is_local(&request, LocalCommand::Hello);
         if self.is_open() && !self.has_dedicated_line() {
             // A shared connection's settings cannot be changed. The next line is opened with the client's new settings.
             self.close_line();
         }
+
         // The upstream must switch protocols too, and its HELLO reply is preferable to the proxy's.
         let hello = (is_hello && self.is_open()).then(|| request.arguments.clone());
         match route(session, session.connection.mode(), request) {
@@ -543,6 +548,7 @@ impl UpstreamRelay {
             self.gate = RequestGate::Reading(ReadFor::Handshake);
             return RelayStep::Continue;
         }
+
         if self.interceptor.as_ref().is_some_and(|interceptor| interceptor.stands_in_for(head)) {
             return self.begin_reading(ReadFor::Interceptor);
         }
@@ -556,12 +562,14 @@ impl UpstreamRelay {
             self.gate = RequestGate::Skipping;
             return RelayStep::Event(RelayEvent::Reply(busy));
         }
+
         if self.upstreams.when_down() == UpstreamDown::Close {
             tracing::debug!(reason = %self.reason(), "closing a client that needs the upstream");
             return RelayStep::Event(RelayEvent::Close);
         }
         let client = session.connection.client();
         let was_promised = session.connection.version() != Version::default() || !client.details().name.is_empty();
+
         // After a rejected handshake, the upstream is reachable but refuses the settings that the client believes it
         // has.
         if LeftState::of(head) != LeftState::Nothing || (is_rejected && was_promised) {
@@ -620,17 +628,20 @@ impl UpstreamRelay {
         if self.may_be_locked_out(session) && self.down.as_ref().is_some_and(OpenError::needs_named_user) {
             return RelayEvent::Reply(Reply::Error(LOCKED_OUT.into()));
         }
+
         let is_known = self.needs_no_confirmation(session.connection);
         let auth = if is_known { AuthRequirement::NoPassword } else { self.upstreams.auth_requirement() };
         if needs_merge(&pending) && self.upstreams.when_down() == UpstreamDown::Close {
             return RelayEvent::Close;
         }
+
         let may_run = match &pending {
             Route::Local(_) | Route::Lock(LockCommand::Rprimaries | LockCommand::CheckPrimaries) => {
                 !auth.needs_password()
             }
             Route::Lock(_) | Route::Refuse(_) | Route::Close => auth == AuthRequirement::NoPassword,
         };
+
         match merge_of(&pending) {
             _ if !may_run => RelayEvent::Reply(self.unavailable_reply()),
             Some(merge) => RelayEvent::Reply(merge.alone().unwrap_or_else(|| self.unavailable_reply())),

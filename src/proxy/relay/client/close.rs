@@ -8,6 +8,9 @@
 //! After the client's EOF it may still be waiting for replies, and a server may drop pending requests when it sees EOF.
 //! So the write half towards the upstream is shut down only once no reply is outstanding, or when the upstream is
 //! blocked (in `BLPOP`, say) on behalf of the departed client.
+//!
+//! During shutdown, a blocked command is ended with `CLIENT UNBLOCK`, because closing its connection could lose an
+//! element that it has just popped.
 
 use std::mem;
 use std::sync::Arc;
@@ -45,6 +48,7 @@ impl UpstreamRelay {
         if self.has_dedicated_line() || self.lines.is_retired() {
             self.lines.detach();
         }
+
         self.lines.lost();
         self.connection = UpstreamConnection::Closed;
         self.down = None;
@@ -56,6 +60,7 @@ impl UpstreamRelay {
             }
             gate => gate,
         };
+
         self.mode = Mode::new(self.mode.version());
         self.replies.restart(self.upstreams.reply_nesting());
         self.upstream_auth.state = AuthState::Unknown;
@@ -116,6 +121,7 @@ impl UpstreamRelay {
         } else {
             Reply::Status("PONG".into())
         };
+
         let mut replies = BytesMut::new();
         (0..count).for_each(|_| reply.encode(self.mode.version(), &mut replies));
         Some(replies)
@@ -130,6 +136,7 @@ impl UpstreamRelay {
             RequestGate::AwaitingReply(InternalRequest::Barrier { .. }) | RequestGate::Holding(_) => 1,
             _ => return false,
         };
+
         let is_stateless = !self.has_dedicated_line();
         let is_nothing_lost = is_stateless && !self.lines.is_retired();
         !matches!(self.connection, UpstreamConnection::Lost { .. })
@@ -262,6 +269,7 @@ impl UpstreamRelay {
             LastBarrier::Sent => !self.is_answer_late(),
             LastBarrier::NotNeeded | LastBarrier::Awaited => false,
         };
+
         if is_over || !self.mode.has_lost_count() || self.mode.is_blocked() || !self.delimiter.is_between_requests() {
             return false;
         }

@@ -141,6 +141,7 @@ impl UpstreamRelay {
             write.reported_to = Some(Arc::clone(reporter) as _);
             write
         };
+
         let writes: Vec<_> = writes.into_iter().map(pending).collect();
         let unanswered = self.unanswered_writes().filter(|write| write.reported_to.is_some()).count();
         if unanswered + writes.len() <= DEFERRED_WRITES {
@@ -187,6 +188,7 @@ impl UpstreamRelay {
         if !may_send {
             return;
         }
+
         for mut write in std::mem::take(&mut self.deferred) {
             // Not hidden from `MONITOR`, since it is sent on the client's behalf.
             encode_request(&write.words.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut self.internal_requests);

@@ -150,6 +150,7 @@ impl UpstreamRelay {
             self.arm_reply_deadline();
             return Some(RelayStep::Wait);
         }
+
         let error = match (self.mode.state(), self.mark) {
             // A mark would be queued, and the server accounts for a transaction's writes only when it ends.
             (ConnectionState::Transaction, _) => {
@@ -244,6 +245,7 @@ impl UpstreamRelay {
             self.selected_before = (is_alone && self.mode.expects_reply()).then(|| self.database());
             self.selected = database_in(head.word(1));
         }
+
         let identity = self.client_state.identity();
         let new_identity = match command.topic {
             _ if identity.is_pinned => None,
@@ -266,6 +268,7 @@ fn credentials(session: &SessionView<'_>, topic: Topic, request: &[u8]) -> Optio
     if topic == Topic::Auth {
         return Some(Credentials(rest.to_vec()));
     }
+
     let options = |word: &[u8], name: &[u8]| word.eq_ignore_ascii_case(name);
     match rest {
         [_, auth, user, password] | [_, auth, user, password, _, _]

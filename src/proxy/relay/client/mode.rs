@@ -279,6 +279,7 @@ impl Mode {
             self.confirmed(confirmation);
             return Disposition::Deliver;
         }
+
         if reply.kind == b'>' || (self.is_resp2_subscriber() && is_message(reply.bytes)) {
             return Disposition::Deliver;
         }
@@ -424,6 +425,7 @@ impl Mode {
             // No reply will show the command's outcome, so it must be inferred from the connection's state.
             (_, ReplySetting::Off) => true,
         };
+
         let is_unknown = matches!(effect, Effect::RepliesOff | Effect::SkipNext)
             && (self.switch, self.replies) == (ReplySwitch::Unknown, ReplySetting::On)
             && self.is_plain();
@@ -518,6 +520,7 @@ impl Mode {
             (Effect::Reset, _) => self.reset(),
             _ => {}
         }
+
         let is_confirmed = self.phase == Phase::Normal
             && matches!(awaited, ExpectedReply::Confirmations { left, .. } if left != Some(0));
         // Confirmations are pushed even when replies are off.

@@ -1,5 +1,8 @@
 //! The reply path of the relay. Upstream replies are inspected only as far as needed to keep their order and track the
 //! connection's mode.
+//!
+//! A reply is forwarded only when it is complete, unless it exceeds the buffer. An upstream that dies therefore leaves
+//! no truncated reply of ordinary size, and a 500 MB value still streams.
 
 use std::io;
 
@@ -175,6 +178,7 @@ impl UpstreamRelay {
             self.upstream_auth.answered(kind);
             self.selected = self.selected_before.take().filter(|_| kind == b'-').or(self.selected);
         }
+
         let is_for_client = kind != b'>' && self.background_requests.is_empty();
         if let Some(interceptor) = self.interceptor.as_mut().filter(|_| is_for_client) {
             interceptor.on_reply(self.replies.last_reply());
@@ -191,10 +195,12 @@ impl UpstreamRelay {
                 return Some(self.lose());
             }
         }
+
         // The upstream is making progress. The deadline is set again if more replies are awaited.
         if !matches!(self.gate, RequestGate::AwaitingReply(_)) {
             self.deadline = None;
         }
+
         // Recognise a barrier's nonce at any position, even if fewer replies preceded it than were counted.
         let has_barrier = matches!(self.gate, RequestGate::AwaitingReply(InternalRequest::Barrier { .. }))
             || !self.background_requests.is_empty();
@@ -203,6 +209,7 @@ impl UpstreamRelay {
             self.replies.deliver_last();
             return None;
         }
+
         let bytes = self.replies.last_reply();
         let is_late = |background: &BackgroundRequest| matches!(background, BackgroundRequest::Barrier(nonce) if is_echo(bytes, nonce));
         if let Some(index) = self.background_requests.iter().position(is_late) {
@@ -211,6 +218,7 @@ impl UpstreamRelay {
             self.replies.take_last();
             return None;
         }
+
         let is_nonce_echoed = match &self.gate {
             RequestGate::AwaitingReply(InternalRequest::Barrier { nonce, .. }) => is_echo(bytes, nonce),
             _ => false,
@@ -224,6 +232,7 @@ impl UpstreamRelay {
             // Close right after the reply to QUIT: a client that saw no EOF would send its next command in vain.
             return (kind == b'+' && !was_closing && self.has_sent_quit()).then(|| self.lose());
         }
+
         let answer = self.replies.take_last();
         if let Some(background) = self.background_requests.pop_front() {
             self.on_background_reply(background, &answer);
@@ -241,6 +250,7 @@ impl UpstreamRelay {
         if unfinished.is_empty() || (has_capacity && !self.mode.may_stay_unfinished()) {
             return None;
         }
+
         if self.replies.is_streaming() {
             // Whichever reply is expected next, these bytes continue the one that is being streamed.
             self.replies.stream_unfinished();

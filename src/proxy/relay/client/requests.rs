@@ -44,6 +44,7 @@ impl UpstreamRelay {
         {
             return RelayStep::Event(event);
         }
+
         loop {
             let step = match self.gate {
                 RequestGate::Open => self.next_request(client, session),
@@ -69,6 +70,7 @@ impl UpstreamRelay {
         if unseen.is_empty() {
             return RelayStep::ReadMore;
         }
+
         if !self.internal_requests.is_empty() {
             // The proxy's own commands go after the bytes already cleared for sending, and before any further request.
             return RelayStep::Wait;
@@ -77,12 +79,14 @@ impl UpstreamRelay {
             // The client will take all further replies for the rest of the truncated one.
             self.mode.enter_raw_mode();
         }
+
         if self.mode.state() == ConnectionState::Raw {
             return self.next_raw_request(client, session);
         }
         if !self.delimiter.is_between_requests() {
             return self.pass_on(client, session);
         }
+
         if session.connection.mode() == SessionMode::Unauthenticated {
             return self.read_when_settled(session, ReadFor::Authentication);
         }
@@ -91,6 +95,7 @@ impl UpstreamRelay {
         {
             return step;
         }
+
         match RequestDelimiter::peek(unseen, router::needs_another_word) {
             Peeked::Incomplete => RelayStep::ReadMore,
             // Only the server can say whether this is a request: not all servers skip the blank input that Redis skips.
@@ -134,11 +139,13 @@ impl UpstreamRelay {
             self.upstream_auth.may_have_left_database = false;
             return None;
         }
+
         // Only their replies show whether a pipelined `EXEC` has ended a transaction, or a `SELECT` has failed.
         if !self.is_settled() && (self.mode.is_synchronized() || self.mode.state() == ConnectionState::Transaction) {
             self.arm_reply_deadline();
             return Some(RelayStep::Wait);
         }
+
         // A request of the proxy's would be queued, refused or left unanswered.
         if !self.mode.is_synchronized() {
             return None;
@@ -168,6 +175,7 @@ impl UpstreamRelay {
         if !self.delimiter.is_between_requests() {
             return self.pass_on(client, session);
         }
+
         if self.mode.is_syncing() || self.send_len > 0 {
             return RelayStep::Wait;
         }
@@ -263,6 +271,7 @@ impl UpstreamRelay {
         if let Some(step) = self.prepare_line(client, session, head, command) {
             return step;
         }
+
         self.track_sent(head, command);
         let begin = self.send_len;
         self.show_relayed(session, head, client.input.get_mut(begin..).unwrap_or_default());
@@ -275,12 +284,14 @@ impl UpstreamRelay {
         if command.changes_connection_state() {
             self.track_identity(session, head, command, request);
         }
+
         let is_hello = command.topic == Topic::Hello;
         let has_name = match command.left {
             LeftState::Handshake => !is_hello || head.words > 2,
             // HELLO version AUTH user password SETNAME name
             _ => is_hello && head.words == 7,
         };
+
         if has_name {
             if matches!(step, RelayStep::Continue)
                 && let Some(request) = parse_client_details(session, command.topic, request)
@@ -308,6 +319,7 @@ impl UpstreamRelay {
         if let Some(step) = self.choose_line(client, session, Some(command)) {
             return Some(step);
         }
+
         if !self.is_open() {
             // The proxy can answer handshake commands itself, so they do not wait for an unresponsive upstream.
             let probe = if self.is_replayable_handshake(head) { Probe::Send } else { Probe::Skip };
@@ -318,12 +330,14 @@ impl UpstreamRelay {
                 None => return Some(self.refuse_unavailable(session, head)),
             }
         }
+
         if let Some(step) = self.query_command_info(head, command) {
             return Some(step);
         }
         if self.interceptor.is_some() && head.word(0) == b"cluster" && self.request_cluster_mode() {
             return Some(RelayStep::Wait);
         }
+
         if (command.effect == Effect::Blocks && self.request_client_id()) || !self.resolve_reply_mode(command.effect) {
             return Some(RelayStep::Wait);
         }
@@ -356,6 +370,7 @@ impl UpstreamRelay {
             Effect::Monitor if self.monitor_filter.is_none() => self.monitor_filter = self.lines.monitor_filter(),
             _ => {}
         }
+
         self.has_sent_work = (head.word(0), head.words) != (b"ping", 1) || self.awaits_work();
         self.mode.sent(effect);
         // Clients request MAINT_NOTIFICATIONS on connecting. Only some servers support it, and an error leaves no
