@@ -262,15 +262,16 @@ final class SpringTest {
 
   @Test
   @ResourceLock(value = CPU, mode = READ)
-  void theLockOfAnEndedThreadExpires() throws Exception {
-    Lock lock = context.getBean(RedlockRegistry.class).obtain("ended");
-    var thread = new Thread(lock::lock);
-    thread.start();
-    thread.join();
+  void theLockOfAnEndedThreadLastsAsLongAsItsClient() throws Exception {
+    try (var client = RedlockClient.create(Rig.PROXY)) {
+      Lock lock = new RedlockRegistry(client, "registry", Rig.SHORT_TTL).obtain("ended");
+      var thread = new Thread(lock::lock);
+      thread.start();
+      thread.join();
 
-    Rig.assertHeld(rival, "registry:ended", Duration.ZERO);
-    assertTrue(lock.tryLock(Rig.PATIENCE.toSeconds(), SECONDS));
-    lock.unlock();
+      Rig.assertHeld(rival, "registry:ended", Rig.BEYOND_TTL);
+    }
+    Rig.assertFree(rival, "registry:ended");
   }
 
   @Test

@@ -18,8 +18,8 @@ import redlock.proxy.RedlockClient;
 import redlock.proxy.Term;
 
 /**
- * A lock registry for Spring Integration 6 and 7, whose locks are renewed until they are unlocked,
- * or their thread ends. Those of the thread named {@code main} outlive it.
+ * A lock registry for Spring Integration 6 and 7, whose locks are renewed until they are unlocked
+ * or the client is closed. They outlive their thread, since a service may lock during its startup.
  *
  * <p>As Spring's components require, and unlike a {@link Term}, these locks belong to a thread and
  * are re-entrant. If one has been lost, a nested {@code lock} and the last {@code unlock} throw
@@ -35,7 +35,7 @@ public final class RedlockRegistry implements LockRegistry {
   private final RedlockClient client;
   private final String prefix;
   private final Duration ttl;
-  /** The locks that each thread holds, by key. Those of a thread that ends go with it. */
+  /** The locks that each thread holds, by key. */
   private final ThreadLocal<Map<String, Hold>> holds = ThreadLocal.withInitial(HashMap::new);
   /** An entry lasts as long as its lock, which references the key. Guarded by this. */
   private final Map<String, WeakReference<NamedLock>> locks = new WeakHashMap<>();
@@ -160,10 +160,6 @@ public final class RedlockRegistry implements LockRegistry {
 
       try {
         Term term = client.acquire(LockRequest.of(key).ttl(ttl).waitAtMost(wait));
-        // A service's main thread returns after the startup, and its locks are the process's.
-        if (!Thread.currentThread().getName().equals("main")) {
-          term.renewWhileAlive(Thread.currentThread());
-        }
         term.onLost(loss -> LOG.log(Level.WARNING, "{0}", loss.getMessage()));
         holds.get().put(key, new Hold(term, 1));
         return true;
