@@ -142,7 +142,7 @@ impl Refusals {
 }
 
 impl LockCode {
-    /// Returns the longest ttl that the code sets in its [trial states](Self::trial_states), or why adoption would refuse it.
+    /// Returns the longest ttl that the code sets in its trial states, or why adoption would refuse it.
     pub fn foresee(&self, now_ms: Option<u64>) -> Result<u64, CommandError> {
         let mut longest_ms = 0;
         for held in self.trial_states() {

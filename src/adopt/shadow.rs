@@ -83,7 +83,7 @@ impl LockCode {
         self.evaluate(None, now_ms).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(_, None)))
     }
 
-    /// Returns the longest ttl that the code sets in its [trial states](Self::trial_states).
+    /// Returns the longest ttl that the code sets in its trial states.
     pub fn longest_ttl(&self, now_ms: Option<u64>) -> Duration {
         let ttls = self.trial_states().filter_map(|held| self.evaluate(held.as_ref(), now_ms).ok()?.change.ttl_ms());
         Duration::from_millis(ttls.max().unwrap_or(0))

@@ -31,7 +31,7 @@ pub const KNOWN_PERMISSIONS: usize = 16_384;
 /// The least time between a database's claim and its check, in which a rival claim arrives.
 pub const CLAIM_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause between attempts to scan the upstream for a pattern's locks.
-pub const SCAN_PAUSE_MAX: Duration = Duration::from_secs(30);
+pub const SCAN_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How often a command looks for a lock that moves between the upstream and the primaries.
 pub const PLACING_TRIES: usize = 16;
 /// By how much a mark outlasts a lock on the upstream, whose command may be delayed.

@@ -8,26 +8,10 @@ use redlock_core::lock::Resource;
 use redlock_resp::{Reply, parse_integer};
 
 use super::Adoption;
+use super::permissions::is_unavailable;
 use super::probe::lifetime;
 use crate::command::CommandError;
 use crate::relay::client::UpstreamLink;
-
-/// Parts of the errors of a server that cannot store a shadow now, whoever asks.
-const UNAVAILABLE: [&str; 13] = [
-    "MOVED",
-    "ASK",
-    "CLUSTERDOWN",
-    "TRYAGAIN",
-    "LOADING",
-    "BUSY",
-    "MASTERDOWN",
-    "READONLY",
-    "OOM",
-    "MISCONF",
-    "NOREPLICAS",
-    "Out of memory",
-    "max number of clients",
-];
 
 const UNVERIFIED: &str = "UPSTREAMDOWN the upstream cannot check this user's rights to an adopted lock";
 
@@ -55,7 +39,8 @@ pub(super) async fn call(
         Some(reply) => Some(reply),
         None => link.ask_promptly(guard.with_text(key)).await,
     };
-    let Some(reply) = reply else { return check_unasked(key, link, adoption).map(|()| Found::Unavailable) };
+    let command = guard.checked.map_or("", |code| code.name);
+    let Some(reply) = reply else { return check_unasked(command, key, link, adoption).map(|()| Found::Unavailable) };
 
     let found = match reply.trim_ascii_end() {
         [b':', left_ms @ ..] => Found::Lock(lifetime(parse_integer(left_ms).unwrap_or(-1))),
@@ -64,6 +49,7 @@ pub(super) async fn call(
         [b'-', error @ ..] => {
             let error = CommandError::AdoptedGuard(String::from_utf8_lossy(error).into_owned());
             adoption.report_refused(None, "eval", key, &error);
+            adoption.permissions.note_command(link, command, true);
             Box::pin(adoption.permissions.note_denied(link, key, &adoption.switches)).await;
             return Err(error.into());
         }
@@ -72,22 +58,17 @@ pub(super) async fn call(
 
     let has_written = found == Found::NoLock && guard.checked.is_some_and(LockCode::may_write);
     if has_written && link.user.is_some() {
+        adoption.permissions.note_command(link, command, false);
         Box::pin(adoption.permissions.note_allowed(link, key, &adoption.switches)).await;
     }
     Ok(found)
 }
 
 /// Fails unless the upstream, which cannot be asked, is known to let the client's user change `key`.
-fn check_unasked(key: &[u8], link: &UpstreamLink, adoption: &Adoption) -> Result<(), Reply> {
-    let is_allowed = adoption.permissions.allows(link, key, &adoption.switches);
+fn check_unasked(command: &'static str, key: &[u8], link: &UpstreamLink, adoption: &Adoption) -> Result<(), Reply> {
+    let Adoption { permissions, switches, .. } = adoption;
+    let is_allowed = permissions.allows(link, key, switches) && !permissions.was_denied(link, command);
     if is_allowed { Ok(()) } else { Err(Reply::Error(UNVERIFIED.into())) }
-}
-
-fn is_unavailable(error: &[u8]) -> bool {
-    // A denial may quote the key.
-    let error = String::from_utf8_lossy(error);
-    let is_denial = error.starts_with("NOPERM") || error.contains("permissions");
-    !is_denial && UNAVAILABLE.iter().any(|part| error.contains(part))
 }
 
 /// Fails if `name` is an adopted lock that the upstream would not let the client's user delete.
@@ -118,7 +99,7 @@ pub(crate) async fn check_read(name: &Resource, link: Option<&UpstreamLink>, ado
             Err(Reply::Error(text.into()))
         }
         Some(_) => Ok(()),
-        None => check_unasked(key, link, adoption),
+        None => check_unasked("exists", key, link, adoption),
     }
 }
 

@@ -4,15 +4,37 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use dashmap::DashSet;
 use redlock_adopt::Guard;
 
 use super::switches::Switches;
 use crate::limits::KNOWN_PERMISSIONS;
 use crate::relay::client::UpstreamLink;
 
+/// Parts of the errors of a server that cannot store a shadow now, whoever asks.
+const UNAVAILABLE: [&str; 13] = [
+    "MOVED",
+    "ASK",
+    "CLUSTERDOWN",
+    "TRYAGAIN",
+    "LOADING",
+    "BUSY",
+    "MASTERDOWN",
+    "READONLY",
+    "OOM",
+    "MISCONF",
+    "NOREPLICAS",
+    "Out of memory",
+    "max number of clients",
+];
+
 /// The verdicts by user and key. A pattern's text stands for all of its keys, which is exact for an ACL of letters and `*`.
 #[derive(Default)]
-pub(super) struct Permissions(Mutex<HashMap<(Bytes, Bytes), bool>>);
+pub(super) struct Permissions {
+    verdicts: Mutex<HashMap<(Bytes, Bytes), bool>>,
+    /// The commands whose latest use by a user was denied.
+    denied: DashSet<(Bytes, &'static str)>,
+}
 
 impl Permissions {
     /// Whether the client may use `key` while the upstream cannot check that.
@@ -22,11 +44,26 @@ impl Permissions {
         switches.of(key).any(|pattern| is_allowed(&pattern.text)) || is_allowed(key)
     }
 
+    pub(super) fn note_command(&self, link: &UpstreamLink, command: &'static str, is_denied: bool) {
+        let Some(user) = &link.user else { return };
+        if is_denied {
+            self.denied.insert((Bytes::copy_from_slice(user), command));
+        } else {
+            self.denied.remove(&(user.clone(), command));
+        }
+    }
+
+    pub(super) fn was_denied(&self, link: &UpstreamLink, command: &'static str) -> bool {
+        link.user.as_ref().is_some_and(|user| self.denied.contains(&(user.clone(), command)))
+    }
+
     /// Notes that the client's user may change `key`. The first time, also asks about its patterns.
     pub(super) async fn note_allowed(&self, link: &UpstreamLink, key: &[u8], switches: &Switches) {
         let Some(user) = &link.user else { return };
         for pattern in switches.of(key).filter(|pattern| self.verdict(user, &pattern.text).is_none()) {
-            self.ask_about(link, user, &pattern.text).await;
+            if let Some(is_allowed) = ask_about(link, &pattern.text).await {
+                self.note(user, &pattern.text, is_allowed);
+            }
         }
 
         if !self.allows(link, key, switches) {
@@ -40,16 +77,10 @@ impl Permissions {
         let Some(user) = &link.user else { return };
         let names: Vec<&[u8]> = switches.of(key).map(|pattern| &pattern.text[..]).chain([key]).collect();
         for name in names {
-            if self.verdict(user, name) == Some(true) {
-                self.ask_about(link, user, name).await;
+            // It is forgotten rather than noted, because the ACL may be restored.
+            if self.verdict(user, name) == Some(true) && ask_about(link, name).await == Some(false) {
+                self.verdicts().remove(&(user.clone(), Bytes::copy_from_slice(name)));
             }
-        }
-    }
-
-    async fn ask_about(&self, link: &UpstreamLink, user: &[u8], name: &[u8]) {
-        let guard = Guard { dropped: [b"none", b""], ..Guard::default() };
-        if let Some(reply) = link.ask_promptly(guard.with_text(name)).await {
-            self.note(user, name, !reply.starts_with(b"-"));
         }
     }
 
@@ -70,6 +101,21 @@ impl Permissions {
     }
 
     fn verdicts(&self) -> MutexGuard<'_, HashMap<(Bytes, Bytes), bool>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether the client's user may change the key `name`, if the upstream says so.
+async fn ask_about(link: &UpstreamLink, name: &[u8]) -> Option<bool> {
+    let guard = Guard { dropped: [b"none", b""], ..Guard::default() };
+    let reply = link.ask_promptly(guard.with_text(name)).await?;
+    reply.strip_prefix(b"-").map_or(Some(true), |error| (!is_unavailable(error)).then_some(false))
+}
+
+/// Whether an error says nothing about the user's rights.
+pub(super) fn is_unavailable(error: &[u8]) -> bool {
+    // A denial may quote the key.
+    let error = String::from_utf8_lossy(error);
+    let is_denial = error.starts_with("NOPERM") || error.contains("permissions");
+    !is_denial && UNAVAILABLE.iter().any(|part| error.contains(part))
 }

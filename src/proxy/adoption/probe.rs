@@ -87,7 +87,7 @@ impl UpstreamProbe {
         let mut longest = None;
         for database in 0_u32.. {
             // A server without `SELECT` has one database.
-            match server.ask(&[b"SELECT", database.to_string().as_bytes()]).await.ok()? {
+            match ask(&mut server, &[b"SELECT", database.to_string().as_bytes()]).await? {
                 Answer::Error(error) if error.starts_with(b"ERR") && database > 0 => break,
                 Answer::Error(error) if !error.starts_with(b"ERR") => return None,
                 _ => longest = longest.max(scan(&mut server, pattern, adopt).await?),
@@ -118,14 +118,14 @@ async fn scan(server: &mut Conversation<Line>, pattern: &[u8], adopt: &Adopt) ->
     let mut longest = None;
     let mut cursor = Bytes::from("0");
     loop {
-        let page = server.ask(&[b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", b"1000"]).await.ok()?;
+        let page = ask(server, &[b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", b"1000"]).await?;
         let Answer::Array(page) = page else { return None };
         let [Answer::Bulk(next), Answer::Array(keys)] = &page[..] else { return None };
 
         for key in keys {
             let Answer::Bulk(key) = key else { return None };
             let request = Guard::default().with_text(key);
-            match server.ask(&request.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await.ok()? {
+            match ask(server, &request.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await? {
                 Answer::Integer(left_ms) if adopt.matches(key) => longest = longest.max(Some(lifetime(left_ms))),
                 Answer::Error(_) => return None,
                 _ => {}
@@ -137,6 +137,10 @@ async fn scan(server: &mut Conversation<Line>, pattern: &[u8], adopt: &Adopt) ->
         }
         cursor = next.clone();
     }
+}
+
+async fn ask(server: &mut Conversation<Line>, words: &[&[u8]]) -> Option<Answer> {
+    timeout(SWITCH_READ_TIME, server.ask(words)).await.ok()?.ok()
 }
 
 /// Converts a reply of `PTTL` for an existing key.

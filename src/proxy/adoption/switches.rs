@@ -243,6 +243,13 @@ impl Switches {
                 return self.changed.notify_one();
             }
 
+            if pause == RECONNECT_MAX {
+                tracing::warn!(
+                    pattern = shown(&pattern.text),
+                    "cannot scan the upstream for earlier locks, and will try again: `upstream` needs a user that may run SCAN \
+                     and scripts on the pattern"
+                );
+            }
             sleep(pause).await;
             pause = SCAN_PAUSE_MAX.min(2 * pause);
         }

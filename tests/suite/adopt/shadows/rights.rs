@@ -73,6 +73,24 @@ async fn without_the_upstream_each_connection_of_a_user_has_the_rights_that_it_h
 }
 
 #[tokio::test]
+async fn an_outage_keeps_a_restored_right_and_restores_no_revoked_one() {
+    let mut fleet = Fleet::start(Kind::any_with(Feature::ReferenceReplies), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    let mut client = log_in(&fleet, &proxy, "app", "~* +@all").await;
+    assert!(takes(&mut client, "lock:a", "me").await);
+
+    fleet[3].command(&["ACL", "SETUSER", "app", "resetkeys"]).await;
+    assert!(client.call(&["DEL", "lock:a"]).await.is_error_with("NOPERM"));
+    fleet[3].command(&["ACL", "SETUSER", "app", "~*", "-unlink"]).await;
+    assert!(takes(&mut client, "lock:b", "me").await);
+    assert!(client.call(&["UNLINK", "lock:a"]).await.is_error_with("NOPERM"));
+
+    fleet[3].pause();
+    assert!(client.call(&["UNLINK", "lock:a"]).await.is_error_with("UPSTREAMDOWN"));
+    assert_eq!(client.call(&["EXPIRE", "lock:a", "50"]).await, Value::Integer(1));
+}
+
+#[tokio::test]
 async fn the_manuals_commands_are_enough_and_grant_no_others() {
     const NEEDED: &str = "~lock:* +eval +evalsha +type +time +pttl +pexpire +get +set +hget +hset +del";
     let fleet = Fleet::start(Kind::any_with(Feature::ReferenceReplies), 4).await;
