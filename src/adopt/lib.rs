@@ -450,7 +450,7 @@ impl LockCode {
     /// Returns states that lead through the usual branches: first the lock is free, then another's, and then held by one of
     /// the arguments.
     fn trial_states(&self) -> impl Iterator<Item = Option<HeldKey>> {
-        let holders = [&b"\0another holder"[..]].into_iter().chain(self.arguments());
+        let holders = [&b"some other client's value"[..]].into_iter().chain(self.arguments());
         [None].into_iter().chain(holders.map(|value| Some(HeldKey::by_value(Bytes::copy_from_slice(value), 0))))
     }
 

@@ -149,7 +149,11 @@ impl LockCode {
             match self.dry_run(held.as_ref(), now_ms) {
                 Ok(ttl_ms) => longest_ms = longest_ms.max(ttl_ms.unwrap_or(0)),
                 Err(error) if held.is_none() => return Err(error),
-                Err(error @ (CommandError::AdoptedScript { .. } | CommandError::AdoptedData(_))) => return Err(error),
+                Err(
+                    error @ (CommandError::AdoptedScript { .. }
+                    | CommandError::AdoptedData(_)
+                    | CommandError::AdoptedNoExpiry(_)),
+                ) => return Err(error),
                 Err(error @ CommandError::AdoptedHolder(_)) if self.is_one_command() => return Err(error),
                 // The lock may never have that holder.
                 Err(_) => {}

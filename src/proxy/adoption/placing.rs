@@ -4,7 +4,7 @@
 //! 2. Otherwise the code runs on the primaries. If it may take or prolong the lock, the guard has added an entry to its shadow.
 //! 3. Afterwards that entry becomes the grant's, or is dropped. A release drops its grant's entry.
 //! 4. Without the upstream, the code runs without a shadow, unless the pattern has a [mark](super::marks).
-//! 5. Before a lock begins or goes on on the upstream, the pattern is marked. It begins only if the primaries do not have it.
+//! 5. Before a lock begins or goes on on the upstream, the pattern is marked, and the primaries must not have the lock.
 //!
 //! `tests/model` checks these rules.
 
@@ -110,7 +110,7 @@ impl Placing<'_> {
 
         if let Found::Lock(left) = found {
             let on_free = if begins_on_upstream { OnFree::Run } else { OnFree::Skip };
-            return Box::pin(self.continue_on_upstream(left, on_free, lacks_expiry)).await;
+            return Box::pin(self.continue_on_upstream(left, on_free, lacks_expiry, claimant.is_some())).await;
         }
         if let Some(database) = claimant {
             return Box::pin(self.run_in_other_database(database, found, lacks_expiry)).await.map(Some);
@@ -235,14 +235,27 @@ impl Placing<'_> {
     }
 
     /// Runs the code on a lock that the guard has found on the upstream, with this much time `left`.
-    async fn continue_on_upstream(&self, left: Duration, on_free: OnFree, lacks_expiry: bool) -> Placed {
-        if self.may_lock {
-            self.mark(left, lacks_expiry).await?;
+    async fn continue_on_upstream(
+        &self,
+        left: Duration,
+        on_free: OnFree,
+        lacks_expiry: bool,
+        is_other_database: bool,
+    ) -> Placed {
+        if !self.may_lock {
+            return self.run_on_upstream(on_free).await;
         }
 
-        // If the primaries have it too, their holder learns of its loss. But no lock may begin beside that one.
-        let may_begin = on_free == OnFree::Run && !self.has_unshadowed_company() && self.is_free_on_primaries().await?;
-        self.run_on_upstream(if may_begin { OnFree::Run } else { OnFree::Skip }).await
+        // A holder on the primaries may have been granted the lock just before the mark.
+        self.mark(left, lacks_expiry).await?;
+        let is_free = self.is_free_on_primaries().await?;
+        if !is_free && !is_other_database {
+            return Ok(None);
+        }
+
+        // A free lock may not begin there beside a proxy without shadows.
+        let may_begin = is_free && !self.has_unshadowed_company();
+        self.run_on_upstream(if may_begin { on_free } else { OnFree::Skip }).await
     }
 
     /// Runs the code on the upstream, since the primaries have the pattern's locks of another `database`.

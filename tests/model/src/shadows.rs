@@ -9,7 +9,6 @@
 //! 4. A proxy that cannot reach the upstream goes on without a shadow, but not on a member that has the pattern's
 //!    *mark*, which says that the pattern may have locks on the upstream.
 //! 5. Before a lock begins or goes on on the upstream, one script on each member sets the mark and reads the record.
-//!    If there is one, the lock may only go on.
 //! 6. A pattern is relayed until its *switch*, which follows a *roll call* of the proxies, and sets the mark unless the
 //!    upstream is known to have no lock.
 //!
@@ -278,7 +277,7 @@ impl Model for Shadows {
             Event::Run(number) => next.commands[number] = self.run(&mut next, number, state.commands[number]?),
             Event::SkipGuard(number) => next.commands[number] = Some(state.commands[number]?.at(Stage::Unguarded)),
             Event::Ask(number, member) => {
-                next.commands[number] = Some(self.ask(&mut next, (number, state.commands[number]?), member));
+                next.commands[number] = self.ask(&mut next, (number, state.commands[number]?), member);
             }
             Event::Answer(proxy) => next.proxies[proxy] = Phase::Answered,
             Event::Miss(proxy) => next.proxies[proxy] = Phase::Missed,

@@ -19,7 +19,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(3);
 /// linearizable.
 async fn run(key: String, spec: Spec, profile: Profile, addresses: &[String], uses_absolute_times: bool) -> Summary {
     let seed = from_environment("REDLOCK_SEED").unwrap_or(0);
-    let workload = Workload::new(spec, profile, seed, addresses.len());
+    let new = if spec.dialect == Dialect::Adopted { Workload::with_shadows } else { Workload::new };
+    let workload = new(spec, profile, seed, addresses.len());
     let client = |number| {
         let connection = TcpConnection::new(&key, addresses);
         workload.client(

@@ -231,8 +231,9 @@ async fn random_scripts_are_answered_alike_in_every_state() {
 
         let is_refused = found[3][0].is_error() && found[3][0].text().contains("`adopt`");
         let before = std::mem::replace(&mut refusals, stages[1].2.counter("adopted_refused").await);
-        let fails_anyway = is_refused && expected[0].is_error();
-        assert!(fails_anyway || refusals - before == u64::from(is_refused), "{holder:?}:\n{script}");
+        // The rehearsal does not know the holder, so it also reports what would be refused with another.
+        let fails_anyway = expected[0].is_error();
+        assert!(!is_refused || fails_anyway || refusals == before + 1, "{holder:?}:\n{script}");
 
         for (state, found) in LockState::ALL.into_iter().zip(found) {
             let exact = |reply| if state == LockState::Pending { without_position(reply) } else { reply };

@@ -289,15 +289,15 @@ async fn a_long_pipeline_is_no_silence_of_the_upstream() {
 }
 
 #[tokio::test]
-async fn of_a_lock_in_both_places_the_upstreams_goes_on() {
+async fn a_lock_in_both_places_is_renewed_in_neither() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
     assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
     fleet[3].command(&["SET", "lock:a", "direct", "EX", "50"]).await;
 
-    for (holder, reply) in [("me", 0), ("direct", 1)] {
+    for holder in ["me", "direct"] {
         let script = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('expire',KEYS[1],50) end return 0";
-        assert_eq!(proxy.command(&["EVAL", script, "1", "lock:a", holder]).await, Value::Integer(reply));
+        assert!(proxy.command(&["EVAL", script, "1", "lock:a", holder]).await.is_error_with("TRYAGAIN"));
     }
 }
 

@@ -151,7 +151,8 @@ async fn refills_own_locks(kind: Kind) {
     }
     assert_eq!(fleet[0].command(&["ZCARD", "read"]).await, Value::Integer(2), "{kind}");
     assert!(!fleet[0].exists("released").await, "{kind}");
-    proxy.wait_for_log("written=8 deleted=1").await;
+    // Two are the flags of the adopted pattern: that it is in use, and by which database.
+    proxy.wait_for_log("written=10 deleted=1").await;
 }
 
 #[tokio::test]

@@ -52,8 +52,7 @@ impl Shadows {
             Stage::Guard if !command.is_release && self.rules != ShadowRules::NoMarkAtRenewal => {
                 Some(command.at(Stage::Mark))
             }
-            Stage::Continue if key.lock.is_none() => None,
-            Stage::Guard | Stage::Upstream | Stage::Continue => {
+            Stage::Guard | Stage::Upstream => {
                 self.run_on_upstream(state, command);
                 None
             }
@@ -112,7 +111,12 @@ impl Shadows {
         Some(Command { grant: Some(grant), until: 0, ..command.at(Stage::Settle) })
     }
 
-    pub(super) fn ask(&self, state: &mut Situation, (number, mut command): (usize, Command), member: usize) -> Command {
+    pub(super) fn ask(
+        &self,
+        state: &mut Situation,
+        (number, mut command): (usize, Command),
+        member: usize,
+    ) -> Option<Command> {
         let vote = if command.stage == Stage::Mark {
             state.members[member].marked_until = state.now + TTL;
             state.members[member].record.is_none()
@@ -127,14 +131,14 @@ impl Shadows {
         let has_won = count(true) + if counts_replies { count(false) } else { 0 } >= self.quorum();
 
         match command.stage {
-            Stage::Mark if has_lost => command.at(Stage::Continue),
-            Stage::Mark if has_won => command.at(Stage::Upstream),
-            _ if has_lost => Command { grant: None, until: 0, ..command.at(Stage::Settle) },
+            Stage::Mark if has_lost => None,
+            Stage::Mark if has_won => Some(command.at(Stage::Upstream)),
+            _ if has_lost => Some(Command { grant: None, until: 0, ..command.at(Stage::Settle) }),
             _ if has_won => {
                 grant(state, command);
-                Command { until: 0, ..command.at(Stage::Settle) }
+                Some(Command { until: 0, ..command.at(Stage::Settle) })
             }
-            _ => command,
+            _ => Some(command),
         }
     }
 

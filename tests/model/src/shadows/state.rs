@@ -69,8 +69,6 @@ pub(super) struct Command {
 pub(super) enum Stage {
     /// Its code runs on the upstream.
     Upstream,
-    /// Its code runs on the upstream, unless the lock is free there.
-    Continue,
     Guard,
     /// It sets the mark and reads the record.
     Mark,

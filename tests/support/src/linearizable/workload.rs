@@ -101,6 +101,7 @@ pub struct Workload {
     profile: Profile,
     seed: u64,
     proxies: usize,
+    has_shadows: bool,
     origin: Instant,
     shared: Mutex<Shared>,
 }
@@ -117,7 +118,21 @@ struct Shared {
 impl Workload {
     /// Creates a workload for a key that does not exist yet. Its clients spread their requests over `proxies` proxies.
     pub fn new(spec: Spec, profile: Profile, seed: u64, proxies: usize) -> Arc<Self> {
-        Arc::new(Self { spec, profile, seed, proxies, origin: Instant::now(), shared: Mutex::default() })
+        Arc::new(Self {
+            spec,
+            profile,
+            has_shadows: false,
+            seed,
+            proxies,
+            origin: Instant::now(),
+            shared: Mutex::default(),
+        })
+    }
+
+    /// Like `new`, but leaves out `SETNX` without an expiry, whose lock stays on the upstream and has only that server's commands.
+    pub fn with_shadows(spec: Spec, profile: Profile, seed: u64, proxies: usize) -> Arc<Self> {
+        let (origin, shared) = (Instant::now(), Mutex::default());
+        Arc::new(Self { spec, profile, seed, proxies, has_shadows: true, origin, shared })
     }
 
     /// Creates the workload's client with this number, which pauses for up to `max_pause` before each request.
@@ -339,7 +354,7 @@ impl<C> Client<C> {
         let (value, ttl_ms) = (self.new_value(), self.ttl_ms());
         let script = self.pick(&[Script::Take, Script::TakeOrRenew, Script::TakeOrGet, Script::TakeOrPttl]);
         match self.random.random_range(0..10) {
-            0 => Command::SetNx(value),
+            0 if !self.workload.has_shadows => Command::SetNx(value),
             1 => Command::Set { value, condition: SetIf::Nx, expiry: Expiry::After(ttl_ms), get: true },
             2..6 => set_nx(value, ttl_ms),
             _ => Command::Script(script, value, ttl_ms),
