@@ -135,6 +135,8 @@ async fn a_late_withdrawal_never_hits_the_same_value() {
         for extends in [false, true] {
             voters(&first, 3).await;
             voters(&second, 3).await;
+            // A pattern's first lock reads its flags, whose replies would be held back too.
+            assert_eq!(take(&first, &lock(), "earlier").await, Value::ok());
             let (key, before) = (lock(), first.counter("withdrawals_sent").await);
 
             // The SETs arrive, but their replies are held back.

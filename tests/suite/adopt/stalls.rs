@@ -580,6 +580,8 @@ async fn a_delayed_del_ends_a_lock_with_a_long_name_and_value() {
 #[tokio::test]
 async fn a_freeze_during_a_take_does_not_widen_the_margin() {
     let stage = Stage::start().await;
+    // A pattern's first lock reads its flags, whose replies would be held back too.
+    assert_eq!(stage.proxy.command(&["SET", &lock(), "earlier", "NX", "PX", "20000"]).await, Value::ok());
     let key = lock();
     stage.relays.iter().for_each(|relay| relay.set(Direction::ToClient, Fault::Hold));
     let mut client = stage.send(&["SET", &key, "me", "NX", "PX", "20000"]).await;

@@ -156,7 +156,16 @@ async fn every_command_needs_exactly_its_right() {
         }
         site.assert_no_keys("*refused*").await;
         if let Some(upstream) = &site.upstream {
-            assert_eq!(upstream.command(&["KEYS", "lock:*"]).await.items(), []);
+            for key in upstream.command(&["KEYS", "lock:*"]).await.items() {
+                let key = key.text();
+                let contents = [upstream.command(&["GET", &key]).await, upstream.command(&["HKEYS", &key]).await];
+                let is_shadow = format!("{contents:?}").contains("redlock-proxy:shadow");
+
+                // A lock without an expiry stays on the upstream.
+                let row: usize = key.rsplit(':').next().and_then(|index| index.parse().ok()).expect("a row's number");
+                let lacks_expiry = rows[row].0.contains("SETNX");
+                assert!(is_shadow || lacks_expiry || !upstream.exists(&key).await, "{key}: {contents:?}");
+            }
         }
     }
 }

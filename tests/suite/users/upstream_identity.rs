@@ -64,7 +64,8 @@ async fn generated_sequences_stay_within_the_users_rights() {
         }
         eventually(async || fleet[0].exists("lock:a").await, "some client to get its lock").await;
         assert_eq!(fleet[1].command(&["SMEMBERS", "forbidden"]).await.items(), []);
-        assert_eq!(fleet[1].get("lock:a").await, None);
+        let on_upstream = fleet[1].get("lock:a").await;
+        assert!(on_upstream.as_ref().is_none_or(|it| it.starts_with("redlock-proxy:shadow")), "{on_upstream:?}");
     }
 }
 

@@ -98,10 +98,15 @@ impl UpstreamRelay {
 
     /// Whether a client of adopted locks can follow a failover without noticing. Its connection may serve only their guards.
     pub(super) fn can_follow_failover(&self) -> bool {
-        self.has_guarded_locks()
-            && self.is_settled()
-            && !self.is_gate_closed()
-            && !self.client_state.ends_with_connection()
+        // The proxy's own query is repeated on the next connection.
+        let is_idle = || match self.gate {
+            RequestGate::AwaitingReply(InternalRequest::Barrier { .. }) => {
+                self.mode.is_synchronized() && !self.mode.expects_beyond(self.background_requests.len() + 1)
+            }
+            RequestGate::Holding(_) => self.is_settled(),
+            _ => self.is_settled() && !self.is_gate_closed(),
+        };
+        self.has_guarded_locks() && is_idle() && !self.client_state.ends_with_connection()
     }
 
     /// Returns a reply for each command that a hung upstream has left unanswered, if the client can stay connected. After a
