@@ -47,7 +47,10 @@ pub(super) async fn call(
         [b'-', error @ ..] if is_unavailable(error) => Found::Unavailable,
         [b'-', error @ ..] if error.starts_with(b"NOAUTH") => return Err(Reply::Relayed(reply)),
         [b'-', error @ ..] => {
-            let error = CommandError::AdoptedGuard(String::from_utf8_lossy(error).into_owned());
+            // Dragonfly wraps a denial in a script's error.
+            let error = String::from_utf8_lossy(error);
+            let denial = error.find("-NOPERM ").and_then(|at| error.get(at + 1..));
+            let error = CommandError::AdoptedGuard(denial.unwrap_or(&error).to_owned());
             adoption.report_refused(None, "eval", key, &error);
             adoption.permissions.note_command(link, command, true);
             Box::pin(adoption.permissions.note_denied(link, key, &adoption.switches)).await;
