@@ -274,6 +274,8 @@ pub const RUN_TTL_DEFAULT: Duration = Duration::from_secs(30);
 /// When `redlock-proxy run` has to stop the command that it runs under a lock, the default time between SIGTERM and
 /// SIGKILL.
 pub const RUN_GRACE_DEFAULT: Duration = Duration::from_secs(10);
+/// How long a nested `run` without `--wait` waits for its siblings.
+pub const RUN_TURN_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long `redlock-proxy run` waits for news of a renewal from its keeper (the child process that holds the lock)
 /// before it treats the lock as expired. Less than `RUN_MARGIN`.
 pub const RUN_CATCH_UP: Duration = Duration::from_millis(20);

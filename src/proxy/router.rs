@@ -9,6 +9,7 @@ mod rights;
 use bytes::Bytes;
 use redlock_resp::{Head, Request, Version};
 
+pub(crate) use self::rights::TURN_SUFFIX;
 pub use self::rights::{Denied, Patterns, Rights};
 use crate::command::adopt::SwitchChange;
 use crate::command::table::{

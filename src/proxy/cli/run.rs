@@ -160,8 +160,8 @@ async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
     let end = supervision.follow().await;
     let Supervision { mut keeper, mut signals, history, .. } = supervision;
     // After a request to stop, the keeper leaves the lock in place for the rest of the hold.
-    if let Some(hold) = run.hold.filter(|_| !history.requested_stop(end)) {
-        keeper.hold_until(held_since.after(hold), &mut signals).await;
+    if !history.requested_stop(end) {
+        keeper.hold_until(held_since.after(run.hold_for(end)), &mut signals).await;
     }
     keeper.release().await;
     Ok(end)

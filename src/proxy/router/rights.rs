@@ -8,6 +8,9 @@ use redlock_core::lock::Resource;
 
 use crate::command::{CommandError, LockCommand, MembersChange, glob};
 
+/// Ends the name of the lock with which the jobs inside one `run` take turns.
+pub(crate) const TURN_SUFFIX: &str = "#nested";
+
 /// What one user may do. The rights are independent: none implies another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rights {
@@ -99,8 +102,18 @@ struct Pattern {
 }
 
 impl Patterns {
-    /// Returns whether the lock name `name` matches any of the patterns.
-    pub fn matches(&self, name: &[u8]) -> bool {
+    /// Returns whether the lock name `name` matches any of the patterns. A lock's turns belong to it.
+    pub fn matches(&self, mut name: &[u8]) -> bool {
+        loop {
+            if self.matches_exactly(name) {
+                return true;
+            }
+            let Some(joined) = name.strip_suffix(TURN_SUFFIX.as_bytes()) else { return false };
+            name = joined;
+        }
+    }
+
+    fn matches_exactly(&self, name: &[u8]) -> bool {
         self.0.iter().any(|Pattern { prefix, rest }| {
             name.strip_prefix(&**prefix).is_some_and(|tail| matches!(**rest, [b'*']) || glob::matches_key(rest, tail))
         })

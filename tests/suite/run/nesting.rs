@@ -41,6 +41,42 @@ async fn a_nested_run_joins_the_lock_and_releases_nothing() {
     }
 }
 
+/// A job that writes a line as it begins, and one as it ends.
+const STEP: &str = "sh -c 'echo begin; sleep 0.3; echo end'";
+
+#[tokio::test]
+async fn parallel_nested_runs_take_turns() {
+    for inner in ["", "--wait 1m", "--fence", r#""$KEY-$n" $RUN"#, r#""$KEY" $RUN"#] {
+        let script = format!(r#"for n in 1 2 3; do $RUN {inner} "$KEY" {STEP} & done; $RUN "$KEY" {STEP}; wait"#);
+        assert_eq!(lines(&under_lock("--fence", &script).await), ["begin", "end"].repeat(4), "{inner}");
+    }
+}
+
+#[tokio::test]
+async fn the_steps_of_a_nested_run_take_turns_too() {
+    let steps = format!(r#"for n in 1 2 3; do $RUN "$KEY" {STEP} & done; wait"#).replace('\'', r"'\''");
+    let ended = under_lock("", &format!(r#"$RUN "$KEY" sh -c '{steps}'"#)).await;
+    assert_eq!(lines(&ended), ["begin", "end"].repeat(3));
+}
+
+#[tokio::test]
+async fn nested_readers_overlap_and_exclude_a_writer() {
+    // The first reader ends only when its output is closed.
+    let script = r#"$RUN --shared "$KEY" sh -c 'echo begun; while echo; do sleep 0.1; done' 2>/dev/null | {
+        read -r line
+        $RUN --shared --wait 0 "$KEY" echo reader
+        $RUN --wait 0 "$KEY" echo writer || echo $?
+    }"#;
+    assert_eq!(lines(&under_lock("", script).await), ["reader", "75"]);
+}
+
+#[tokio::test]
+async fn a_nested_job_ends_when_its_turn_is_lost() {
+    let job = format!(r#"sh -c '{PROXY} break --yes "$KEY#nested" >/dev/null; exec sleep 600'"#);
+    let ended = under_lock("", &format!(r#"$RUN --ttl 3s --on-lost 'echo hook' "$KEY" {job}"#)).await;
+    assert_eq!((ended.status, ended.errors.matches("hook").count()), (Some(70), 1), "{ended:?}");
+}
+
 #[tokio::test]
 async fn a_nested_run_takes_a_permit_of_its_own() {
     let nested = |depth| format!("{} show", r#"$RUN --permits 3 "$KEY" "#.repeat(depth));

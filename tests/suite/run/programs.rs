@@ -102,7 +102,8 @@ async fn hold_keeps_the_lock_after_a_quick_command() {
     let (rig, key) = (rig().await, unique_key("run"));
     let other = another_proxy(rig).await;
     let begun = Instant::now();
-    let mut first = run(&rig.proxy.address(), &["--ttl", "3s", "--hold", "5s", &key, "echo", "done"]);
+    let mut first =
+        run(&rig.proxy.address(), &["--ttl", "3s", "--hold", "5s", "--hold-on-failure", "0", &key, "echo", "done"]);
     let first = first.spawn().expect("it starts");
     let is_held = async || match rig.proxy.command(&["RINSPECT", &key]).await {
         Value::Array(fields) => fields.get(1) == Some(&Value::bulk("held")),
@@ -115,6 +116,19 @@ async fn hold_keeps_the_lock_after_a_quick_command() {
     assert!(begun.elapsed().as_secs() >= 5);
     let first = output(first).await;
     assert_eq!((first.status, first.output.as_str()), (Some(0), "done\n"));
+}
+
+#[tokio::test]
+async fn a_failed_job_ends_its_hold_early() {
+    let address = rig().await.proxy.address();
+    let cases: [(&[&str], &str, i32); 2] = [(&[], "exit 3", 3), (&["--timeout", "100ms"], "exec sleep 600", 124)];
+    for (options, job, status) in cases {
+        let (key, begun) = (unique_key("run"), Instant::now());
+        let words = [options, &["--hold", "23h", "--hold-on-failure", "2s", &key, "sh", "-c", job]].concat();
+        assert_eq!(ended(run(&address, &words)).await.status, Some(status));
+        assert!(begun.elapsed().as_secs() >= 2, "a late host would have repeated the job");
+        assert_eq!(ended(run(&address, &[&key, "true"])).await.status, Some(0));
+    }
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ use rustix::process::{
 };
 
 use super::RunEnd;
-use super::nesting::JobLock;
+use super::nesting::JobLocks;
 use crate::cli::exec;
 
 /// Whether this system supports subreapers, so that orphaned descendants are reparented to this process.
@@ -75,7 +75,7 @@ impl CommandTree {
     /// may wait for children of this process, because the returned value reaps all of them.
     pub(super) fn start(
         words: &[OsString],
-        variables: &JobLock,
+        variables: &JobLocks,
         setup: CommandSetup,
         ignores_daemons: bool,
     ) -> io::Result<Self> {

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::command::{CommandChange, CommandSetup, CommandTree, has_changed_child};
 use super::keeper::{Order, Report};
-use super::nesting::JobLock;
+use super::nesting::JobLocks;
 use super::options::RunArgs;
 use super::renewal::KeptLock;
 use super::signals::{SignalHistory, is_shutdown, is_terminating};
@@ -27,7 +27,7 @@ use crate::limits::{RUN_KILL_RETRY, RUN_POLL_INTERVAL, RUN_STRAGGLER_TIMEOUT};
 /// Supervises the user's command of `redlock-proxy run`, and its descendants, while the lock is held.
 pub(super) struct Job<'a> {
     run: &'a RunArgs,
-    variables: JobLock,
+    variables: JobLocks,
     command: CommandTree,
     /// A duplicate of the user's command's stderr. The `--on-lost` command writes its output there.
     errors: OwnedFd,
@@ -64,7 +64,7 @@ impl<'a> Job<'a> {
     ) -> io::Result<Self> {
         let errors = setup.streams[2].try_clone()?;
         let children = signal(SignalKind::child())?;
-        let variables = JobLock { key: run.key.clone(), token: lock.held.token().to_owned(), fence: lock.held.fence() };
+        let variables = JobLocks::of(&run.key, lock);
         let command = CommandTree::start(&run.command, &variables, setup, run.leave_daemons)?;
         Ok(Self {
             run,
@@ -87,7 +87,7 @@ impl<'a> Job<'a> {
 
     /// Supervises the user's command until it and all its descendants have exited, and terminates them if the lock is
     /// lost or `--timeout` expires. Returns how `run` must exit.
-    pub(super) async fn follow(mut self, hold_end: Moment) -> RunEnd {
+    pub(super) async fn follow(mut self, held_since: Moment) -> RunEnd {
         self.report(Report::Started { process: self.command.process() });
         loop {
             self.poll_command();
@@ -95,11 +95,7 @@ impl<'a> Job<'a> {
             if let Some((end, _)) = self.ended
                 && self.command.is_over()
             {
-                return match self.lock.held.holding.end_job(now, hold_end) {
-                    Some(StopCause::Lock) => LOST,
-                    Some(StopCause::Time) => TIMED_OUT,
-                    None => end,
-                };
+                return self.finish(end, held_since);
             }
             while let Some(step) = self.lock.poll() {
                 match step {
@@ -125,6 +121,17 @@ impl<'a> Job<'a> {
                 () = sleep(pause) => {}
             }
         }
+    }
+
+    /// Starts the hold after the job has ended with `end`, and returns how `run` must exit.
+    fn finish(&mut self, end: RunEnd, held_since: Moment) -> RunEnd {
+        let end = match self.lock.end_job() {
+            Some(StopCause::Lock) => LOST,
+            Some(StopCause::Time) => TIMED_OUT,
+            None => end,
+        };
+        self.lock.hold_until(held_since.after(self.run.hold_for(end)));
+        end
     }
 
     fn poll_command(&mut self) {
@@ -197,7 +204,7 @@ impl<'a> Job<'a> {
     fn terminate(&mut self, cause: StopCause) {
         let reason = match cause {
             StopCause::Time => format!("it has run for {}, ending it", shown(self.run.timeout.unwrap_or_default())),
-            StopCause::Lock => format!("the lock cannot be kept, ending the command: {}", self.lock.held.error()),
+            StopCause::Lock => format!("the lock cannot be kept, ending the command: {}", self.lock.error()),
         };
         self.report(Report::Notice { text: reason });
         self.command.signal_all(Signal::TERM);

@@ -28,11 +28,11 @@ use rustix::process::{Pid, Signal};
 use tokio::signal::unix::Signal as Listener;
 use tokio::sync::{mpsc, oneshot};
 
-use super::acquire::{Request, take};
+use super::acquire::Request;
 use super::client::{Failure, LockClient, now, open};
 use super::command::CommandSetup;
 use super::job::Job;
-use super::nesting::join;
+use super::nesting::enter;
 use super::options::RunArgs;
 use super::renewal::KeptLock;
 use super::signals::ignore_termination;
@@ -130,46 +130,37 @@ impl Keeper {
             is_direct: self.run.source.is_direct(),
         };
         let on_wait = |text| _ = names_holder.then(|| self.reports.send(Report::Notice { text }));
-        let mut is_nested = false;
-        let acquire = async {
-            let Some(lock) = join(&mut client, &request, self.run.inherit_permit).await? else {
-                return take(&mut client, &request, on_wait).await;
-            };
-            is_nested = true;
-            Ok(lock)
-        };
-        let held = tokio::select! {
+        let mut lock = KeptLock::new(self.reports.clone());
+        tokio::select! {
             biased;
             // `run` exited before the lock was acquired. Closing the connection withdraws any grant in flight.
             _ = self.orders.recv() => return Ok(()),
-            lock = acquire => lock?,
-        };
+            entered = enter(&mut client, &request, self.run.inherit_permit, &mut lock, on_wait) => entered?,
+        }
+
         // Read the clock before `run` learns of the lock, so that the hold never ends later here than it does in `run`.
-        let hold_end = now().after(self.run.hold.unwrap_or_default());
-        self.report(Report::Held { until: held.holding.until() });
-        let mut lock = KeptLock { held, reports: self.reports.clone() };
+        let held_since = now();
+        self.report(Report::Held { until: lock.until() });
 
         if let Some(Order::Start { group }) = lock.renew_during(self.orders.recv()).await {
-            let report = self.work(&mut lock, CommandSetup { streams, group }, hold_end).await;
+            let report = self.work(&mut lock, CommandSetup { streams, group }, held_since).await;
             self.report(report);
         }
         // `run` may want to keep the lock for longer than the command.
         while !matches!(lock.renew_during(self.orders.recv()).await, Some(Order::Release) | None) {}
-        if !is_nested {
-            lock.release(terminate).await;
-        }
+        lock.release(terminate).await;
         Ok(())
     }
 
     /// Runs the user's command until it and all its descendants have exited, and returns the outcome.
-    async fn work(&mut self, lock: &mut KeptLock, setup: CommandSetup, hold_end: Moment) -> Report {
-        if !lock.held.holding.start_job(now()) {
-            let text = format!("the lock cannot be kept, not starting the command: {}", lock.held.error());
+    async fn work(&mut self, lock: &mut KeptLock, setup: CommandSetup, held_since: Moment) -> Report {
+        if !lock.start_job() {
+            let text = format!("the lock cannot be kept, not starting the command: {}", lock.error());
             self.report(Report::Notice { text });
             return Report::Ended(LOST);
         }
         match Job::start(&self.run, setup, lock, &mut self.orders, &self.reports) {
-            Ok(job) => Report::Ended(job.follow(hold_end).await),
+            Ok(job) => Report::Ended(job.follow(held_since).await),
             Err(error) => Report::Unavailable { reason: error.to_string() },
         }
     }

@@ -1,4 +1,8 @@
 //! The variables in which a job learns of its lock, and how a nested `run` uses them to join the lock of an outer one.
+//!
+//! A joined lock does not exclude the other jobs that have joined it, such as the parallel steps of `make -j`. So each of them also
+//! takes a *turn*: an ordinary lock, whose name is that of the joined one plus [`TURN_SUFFIX`]. Its own nested jobs join that too,
+//! and take the next.
 
 use std::env;
 use std::process::Command;
@@ -10,9 +14,12 @@ use redlock_proxy_client::protocol::{
     Grant, HeldLock, Value, {self},
 };
 
-use super::acquire::Request;
+use super::acquire::{Request, take};
 use super::client::{Failure, Link, LockClient, now};
-use crate::limits::RUN_STEP_TIMEOUT;
+use super::options::RequestArgs;
+use super::renewal::KeptLock;
+use crate::limits::{RUN_STEP_TIMEOUT, RUN_TURN_WAIT};
+use crate::router::TURN_SUFFIX;
 
 const KEY_VARIABLE: &str = "REDLOCK_KEY";
 pub(super) const TOKEN_VARIABLE: &str = "REDLOCK_TOKEN";
@@ -20,22 +27,40 @@ const FENCE_VARIABLE: &str = "REDLOCK_FENCE";
 /// The locks of the outer jobs, innermost first: `key,token,fence`, percent-encoded and separated by spaces.
 const OUTER_VARIABLE: &str = "REDLOCK_OUTER_LOCKS";
 
+/// The locks that a job runs under: the one that it has asked for, and then any turns.
+pub(super) struct JobLocks(Vec<JobLock>);
+
+impl JobLocks {
+    pub(super) fn of(key: &str, kept: &KeptLock) -> Self {
+        let describe = |(key, held): (String, &HeldLock<Link>)| JobLock {
+            key,
+            token: held.token().to_owned(),
+            fence: held.fence(),
+        };
+        Self(names(key).zip(kept.locks()).map(describe).collect())
+    }
+
+    /// Describes these locks in the environment of `command`, ahead of those that this process has inherited.
+    pub(super) fn export(&self, command: &mut Command) {
+        let Some((lock, turns)) = self.0.split_first() else { return };
+        command.env(KEY_VARIABLE, &lock.key).env(TOKEN_VARIABLE, &lock.token);
+        command.env_remove(FENCE_VARIABLE).envs(lock.fence.map(|fence| (FENCE_VARIABLE, fence.to_string())));
+
+        let mut others = inherited();
+        others.retain(|other| self.0.iter().all(|own| own.token != other.token));
+        let outer: Vec<String> = turns.iter().chain(&others).map(JobLock::encode).collect();
+        command.env_remove(OUTER_VARIABLE).envs((!outer.is_empty()).then(|| (OUTER_VARIABLE, outer.join(" "))));
+    }
+}
+
 /// A lock as the environment describes it.
-pub(super) struct JobLock {
-    pub(super) key: String,
-    pub(super) token: String,
-    pub(super) fence: Option<u64>,
+struct JobLock {
+    key: String,
+    token: String,
+    fence: Option<u64>,
 }
 
 impl JobLock {
-    /// Describes this lock in the environment of `command`, in place of the lock that this process has inherited.
-    pub(super) fn export(&self, command: &mut Command) {
-        command.env(KEY_VARIABLE, &self.key).env(TOKEN_VARIABLE, &self.token);
-        command.env_remove(FENCE_VARIABLE).envs(self.fence.map(|fence| (FENCE_VARIABLE, fence.to_string())));
-        let outer: Vec<String> = inherited().iter().filter(|lock| lock.token != self.token).map(Self::encode).collect();
-        command.env_remove(OUTER_VARIABLE).envs((!outer.is_empty()).then(|| (OUTER_VARIABLE, outer.join(" "))));
-    }
-
     fn encode(&self) -> String {
         let [key, token] = [&self.key, &self.token].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
         format!("{key},{token},{}", self.fence.map(|fence| fence.to_string()).unwrap_or_default())
@@ -61,9 +86,43 @@ pub(super) fn permit_advice(key: &str) -> Option<&'static str> {
     inherited().iter().any(has_permit).then_some("an outer `run` holds a permit: add --inherit-permit to run under it")
 }
 
-/// Returns the requested lock if an inherited token still holds it. The caller renews it too, so that its job is
-/// protected even outside the outer job's process tree, but must not release it.
-pub(super) async fn join(
+/// Returns `key`, and then the names of its turns from the outermost on.
+fn names(key: &str) -> impl Iterator<Item = String> {
+    (0..).map(move |depth| format!("{key}{}", TURN_SUFFIX.repeat(depth)))
+}
+
+/// Adds the locks to `kept` that a job needs: those that it can join, and the first one that it cannot.
+pub(super) async fn enter(
+    client: &mut LockClient,
+    request: &Request<'_>,
+    inherits_permit: bool,
+    kept: &mut KeptLock,
+    on_wait: impl Fn(String),
+) -> Result<(), Failure> {
+    // The lock is the job's already, so it is skipped for a sibling only if the user has limited the wait.
+    let wait = request.options.wait.or(Some(RUN_TURN_WAIT));
+    let turn_options = RequestArgs { wait, fence: false, ..request.options.clone() };
+
+    for (depth, key) in names(request.key).enumerate() {
+        let request = if depth == 0 { *request } else { Request { key: &key, options: &turn_options, ..*request } };
+        let Some(joined) = kept.renew_during(join(client, &request, inherits_permit)).await? else {
+            let taken = kept.renew_during(take(client, &request, on_wait)).await?;
+            kept.add_own(taken);
+            break;
+        };
+
+        // Readers, and jobs that have asked to share a permit, do not exclude each other.
+        let is_exclusive = Token::new(joined.token()).is_ok_and(|token| !token.is_shared() && !token.is_permit());
+        kept.add_joined(joined);
+        if !is_exclusive {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the requested lock if an inherited token still holds it.
+async fn join(
     client: &mut LockClient,
     request: &Request<'_>,
     inherits_permit: bool,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use redlock_proxy_client::protocol::JobTimes;
 
+use super::RunEnd;
 use crate::cli::args::{SettingsArgs, VIA_HELP, duration, key_and_value, named_proxies, shown};
 use crate::limits::{PERMITS, RUN_GRACE_DEFAULT, RUN_MIN_TTL, RUN_TTL_DEFAULT};
 
@@ -16,7 +17,7 @@ redlock-proxy run [OPTIONS] <KEY> -- <COMMAND>...
 
 const AFTER_HELP: &str = "\
 The command's environment has REDLOCK_KEY, REDLOCK_TOKEN and, with --fence, REDLOCK_FENCE. Signals are forwarded to it. \
-A nested `run` of the same lock runs under the outer one's lock; with --permits, it takes a permit of its own.
+A nested `run` of the same lock runs under the outer one's lock, and takes turns with its siblings; with --permits, it takes a permit of its own.
 
 Exit status: the command's own, and 128 + N when signal N ended it; 75 when another client holds the lock, 69 when no proxy \
 answers or no quorum of primaries does, 70 when the lock was lost and the command was terminated, 124 when --timeout expired, 64 when the \
@@ -24,8 +25,8 @@ options are invalid; 126 or 127 if the command cannot be run.
 
 Examples:
   redlock-proxy run backup -- pg_dump -f app.sql app
-  redlock-proxy run --hold 55s nightly-report -- ./report      # from cron on every host: once per minute, not once per host
-  redlock-proxy run --wait 10m deploy -- ./deploy.sh           # one after the other";
+  redlock-proxy run --hold 55s --timeout 10m report -- ./report    # from cron on every host: once per minute, not once per host
+  redlock-proxy run --wait 30m --timeout 20m deploy -- ./deploy    # one after the other";
 
 /// The arguments of `redlock-proxy run`.
 #[derive(Debug, Args)]
@@ -51,6 +52,9 @@ pub struct RunArgs {
     /// Keep the lock for at least this long, even if the command exits sooner; `run` exits when the lock ends
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub hold: Option<Duration>,
+    /// The longest that --hold lasts if the command fails, so that the failure is reported and the job can be repeated
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1m", requires = "hold")]
+    pub hold_on_failure: Duration,
     /// Time between SIGTERM and SIGKILL when the command must end because its lock cannot be kept
     /// [default: 10s, at most a third of --ttl]
     #[arg(long, value_name = "TIME", value_parser = duration)]
@@ -77,7 +81,7 @@ pub struct RunArgs {
 }
 
 /// The options with which `run` and `lock` request a lock.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct RequestArgs {
     /// Wait up to this long if another client holds the lock [default: do not wait]
     #[arg(long, short, value_name = "TIME", value_parser = duration)]
@@ -151,6 +155,12 @@ impl RunArgs {
             "the lock's name is {problem} (is a variable unset?): write `run [OPTIONS] KEY -- COMMAND`, or, for a name \
              that begins with a dash, `run [OPTIONS] -- -KEY COMMAND`"
         ))
+    }
+
+    /// Returns for how long after its grant the lock is kept, if the job ends with `end`.
+    pub(super) fn hold_for(&self, end: RunEnd) -> Duration {
+        let hold = self.hold.unwrap_or_default();
+        if end == RunEnd::Status(0) { hold } else { hold.min(self.hold_on_failure) }
     }
 
     /// Returns the `--ttl`, `--grace` and `--timeout` durations with defaults applied. Fails with a message if they

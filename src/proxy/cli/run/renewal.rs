@@ -3,28 +3,95 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use redlock_proxy_client::Error;
-use redlock_proxy_client::protocol::{Command, Event, HeldLock, JobStep};
+use redlock_proxy_client::protocol::{Command, Event, HeldLock, JobStep, Moment, StopCause};
 use tokio::signal::unix::Signal as Listener;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::client::{Link, now};
 use super::keeper::Report;
 use crate::limits::{RUN_POLL_INTERVAL, RUN_STEP_TIMEOUT};
 
-/// The keeper's lock. It is renewed only while its owner alternates [`poll`](Self::poll) and [`wait`](Self::wait).
+/// The keeper's lock, which is valid only while all its parts are: a [nested job](super::nesting) has several. It is renewed only
+/// while its owner alternates [`poll`](Self::poll) and [`wait`](Self::wait).
 pub(super) struct KeptLock {
-    pub(super) held: HeldLock<Link>,
-    pub(super) reports: mpsc::UnboundedSender<Report>,
+    /// The locks of outer jobs. They are renewed too, so that the job is protected even outside those jobs' process trees, but
+    /// never released.
+    joined: Vec<HeldLock<Link>>,
+    own: Option<HeldLock<Link>>,
+    has_terminated_job: bool,
+    /// The error of the part that has had the latest event, or has kept the job from starting.
+    error: String,
+    reports: mpsc::UnboundedSender<Report>,
 }
 
 impl KeptLock {
+    pub(super) fn new(reports: mpsc::UnboundedSender<Report>) -> Self {
+        Self { joined: Vec::new(), own: None, has_terminated_job: false, error: String::new(), reports }
+    }
+
+    pub(super) fn add_joined(&mut self, lock: HeldLock<Link>) {
+        self.joined.push(lock);
+    }
+
+    pub(super) fn add_own(&mut self, lock: HeldLock<Link>) {
+        self.own = Some(lock);
+    }
+
+    /// Returns the parts, from the outermost on.
+    pub(super) fn locks(&self) -> impl Iterator<Item = &HeldLock<Link>> {
+        self.joined.iter().chain(&self.own)
+    }
+
+    fn locks_mut(&mut self) -> impl Iterator<Item = &mut HeldLock<Link>> {
+        self.joined.iter_mut().chain(&mut self.own)
+    }
+
+    /// Returns the end of the validity.
+    pub(super) fn until(&self) -> Moment {
+        self.locks().map(|lock| lock.holding.until()).min().unwrap_or_else(now)
+    }
+
+    /// Returns why the lock has not been renewed.
+    pub(super) fn error(&self) -> &str {
+        &self.error
+    }
+
+    /// Records the start of the job. Returns false if it must not start.
+    pub(super) fn start_job(&mut self) -> bool {
+        let refusal = |lock: &mut HeldLock<Link>| (!lock.holding.start_job(now())).then(|| lock.error().to_owned());
+        let Some(error) = self.locks_mut().find_map(refusal) else { return true };
+        self.error = error;
+        false
+    }
+
+    /// Records the end of the job. Returns why it was terminated or should have been, if that is so.
+    pub(super) fn end_job(&mut self) -> Option<StopCause> {
+        let causes: Vec<StopCause> = self.locks_mut().filter_map(|lock| lock.holding.end_job(now(), now())).collect();
+        if causes.contains(&StopCause::Lock) { Some(StopCause::Lock) } else { causes.first().copied() }
+    }
+
+    /// Records that the lock is still needed until `end`, although the job has ended.
+    pub(super) fn hold_until(&mut self, end: Moment) {
+        for lock in self.locks_mut() {
+            lock.holding.end_job(now(), end);
+        }
+    }
+
     /// Starts the renewals that are due, and returns what to do with the job, if anything.
     pub(super) fn poll(&mut self) -> Option<JobStep> {
         loop {
-            match self.held.poll()? {
-                Event::Job(step) => return Some(step),
+            let (event, error) = self.locks_mut().find_map(|lock| Some((lock.poll()?, lock.error().to_owned())))?;
+            self.error = error;
+            match event {
+                Event::Job(JobStep::Terminate(_)) if self.has_terminated_job => {}
+                Event::Job(step) => {
+                    self.has_terminated_job |= matches!(step, JobStep::Terminate(_));
+                    return Some(step);
+                }
                 event => self.report(event),
             }
         }
@@ -32,8 +99,15 @@ impl KeptLock {
 
     /// Waits until [`poll`](Self::poll) must be called again. Cancel safe.
     pub(super) async fn wait(&mut self) {
-        // Timers stop while the machine is suspended, but the validity keeps running out.
-        if let Ok(Some(event)) = timeout(RUN_POLL_INTERVAL, self.held.wait()).await {
+        let mut waits: FuturesUnordered<_> = self.locks_mut().map(HeldLock::wait).collect();
+        let event = tokio::select! {
+            Some(event) = waits.next() => event,
+            // Timers stop while the machine is suspended, but the validity keeps running out.
+            () = sleep(RUN_POLL_INTERVAL) => None,
+        };
+        drop(waits);
+
+        if let Some(event) = event {
             self.report(event);
         }
     }
@@ -52,10 +126,11 @@ impl KeptLock {
 
     /// Releases the lock, but not before the end of `--hold`. `terminate` receives this process's SIGTERM.
     pub(super) async fn release(self, terminate: Option<Listener>) {
-        let rest = self.held.holding.hold_left(now());
-        let until = self.held.holding.until();
-        let time_limit = RUN_STEP_TIMEOUT.min(self.held.holding.times().ttl / 6);
-        let (mut client, lock, token) = self.held.into_parts();
+        let Some(held) = self.own else { return };
+        let rest = held.holding.hold_left(now());
+        let until = held.holding.until();
+        let time_limit = RUN_STEP_TIMEOUT.min(held.holding.times().ttl / 6);
+        let (mut client, lock, token) = held.into_parts();
 
         if until.remaining() < rest {
             // The lock must last for the rest without renewals, or for as long as the proxy allows.
@@ -83,8 +158,8 @@ impl KeptLock {
 
     fn report(&self, event: Event) {
         let report = match event {
-            Event::Renewed(until) => Report::Renewed { until },
-            Event::Delayed => Report::RenewalFailed { reason: self.held.error().to_owned() },
+            Event::Renewed(_) => Report::Renewed { until: self.until() },
+            Event::Delayed => Report::RenewalFailed { reason: self.error().to_owned() },
             Event::Gone => Report::Lost,
             Event::Job(_) => return,
         };

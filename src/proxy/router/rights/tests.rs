@@ -16,6 +16,13 @@ proptest! {
 }
 
 #[test]
+fn a_right_on_a_lock_covers_its_turns() {
+    let patterns: Patterns = ["deploy"].into_iter().collect();
+    let names = ["deploy#nested", "deploy#nested#nested", "deploy2#nested", "deploy#nested2", "#nested"];
+    assert_eq!(names.map(|name| patterns.matches(name.as_bytes())), [true, true, false, false, false]);
+}
+
+#[test]
 fn refusal_is_one_short_line_whatever_the_key() {
     let resource = Resource::new(format!("a\r\n+OK{}", "x".repeat(1_000)), 4_096).expect("a valid name");
     let line = Denied::Key("lock", &resource).error("billing").to_string();

@@ -13,6 +13,14 @@ fn parsed(line: &[&str]) -> Result<RunArgs, String> {
 }
 
 #[test]
+fn a_failure_limits_the_hold_to_a_minute() {
+    for (hold, end, seconds) in [("1h", 0, 3_600), ("1h", 3, 60), ("55s", 3, 55)] {
+        let run = parsed(&["--hold", hold, "job", "true"]).expect("the arguments are valid");
+        assert_eq!(run.hold_for(RunEnd::Status(end)), Duration::from_secs(seconds), "--hold {hold}, status {end}");
+    }
+}
+
+#[test]
 fn options_may_precede_or_follow_the_key() {
     for line in [
         &["--ttl", "5s", "job", "--", "sh", "-c", "exit 3"][..],
