@@ -52,7 +52,7 @@ USER 65532:65532
 # Tests connect from outside the container, which protected mode would refuse. A variable outlasts other arguments.
 ENV REDLOCK_PROXY_AUTH__ALLOW_ANONYMOUS=true
 # A CI service waits for the first check that passes.
-HEALTHCHECK --interval=1s --timeout=3s --start-period=30s --retries=3 \
+HEALTHCHECK --interval=1s --timeout=3s --start-period=30s --start-interval=1s --retries=3 \
     CMD ["/usr/local/bin/redlock-proxy", "ping", "127.0.0.1:6379"]
 CMD ["dev", "--listen", "0.0.0.0:6379"]
 

@@ -33,7 +33,7 @@ setup: ## install what `test` needs, without root: redis-server, valkey-server, 
 	@scripts/tools test
 
 .PHONY: setup-linux
-setup-linux: linux ## also what `test-linux` needs: libfaketime, iproute2, prometheus, haproxy, lsof
+setup-linux: linux ## also what `test-linux` needs: libfaketime, iproute2, prometheus, haproxy, lsof, chromium
 	@scripts/tools test linux
 
 .PHONY: linux root

@@ -48,6 +48,7 @@ mod incarnations;
 mod unrecorded;
 mod location;
 mod marker;
+mod max_ttl;
 mod peer;
 mod reason;
 mod record;
@@ -84,6 +85,7 @@ pub use self::grace::Grace;
 pub use self::incarnations::{Incarnation, Incarnations};
 pub use self::location::{Aliases, Confirmation, Reached};
 pub use self::marker::{Epoch, Marker, MarkerState, is_set_name};
+pub use self::max_ttl::Excess;
 use self::peer::KnownPrimary;
 pub use self::reason::{
     BEGIN, BEGIN_NOW, Distrust, EvictionPolicy, NoVoteReason, OtherError, OtherKind, QuarantineReason,
@@ -161,7 +163,7 @@ pub struct Membership {
     /// For each member, the latest incarnation that any member has reported.
     incarnations: Incarnations,
     views: Views,
-    /// The largest `max_ttl` that the operator has set since this proxy started.
+    /// The largest `max_ttl` that the operator has set since all members last voted.
     explicit_max_ttl: Option<Ttl>,
     stored_max_ttl: Option<Ttl>,
     /// Whether any primary has shown that the set was in use. Until then, a new set is indistinguishable from one that lost
@@ -226,15 +228,6 @@ impl Membership {
             self.views.end(vote.view);
             self.has_changed = true;
         }
-    }
-
-    /// Changes this proxy's configured `max_ttl`. A higher explicit value is then written into the members' markers. A
-    /// lower one shortens no quarantine, because longer locks may still be held.
-    pub fn set_max_ttl(&mut self, max_ttl: Ttl, is_explicit: bool) {
-        self.rules.max_ttl = max_ttl;
-        self.rules.is_max_ttl_explicit = is_explicit;
-        self.explicit_max_ttl = self.explicit_max_ttl.max(is_explicit.then_some(max_ttl));
-        self.has_changed = true;
     }
 
     /// Records that another proxy finds the members by Sentinel or host name, and so may count a replaced server's votes.
@@ -306,6 +299,7 @@ impl Membership {
             self.peers.iter_mut().for_each(|peer| peer.apply(Event::Waived));
         }
         self.apply_waivers(now);
+        self.forget_higher_max_ttl();
 
         let waits = self.members().any(|peer| peer.is_reachable_and_read() && !self.holds_newest(peer));
         self.wants_probes_since = waits.then_some(now);
@@ -341,39 +335,6 @@ impl Membership {
     pub fn not_configured(&self) -> Vec<Name> {
         let members = self.newest().into_iter().flat_map(Members::names);
         members.filter(|name| self.node_of(name).is_none()).cloned().collect()
-    }
-
-    /// Returns the longest ttl that may be granted: the minimum of this proxy's `max_ttl` and the maximum ttls stored
-    /// in the members' markers. Other proxies derive the length of a quarantine from the markers, so a longer lock
-    /// could outlast one.
-    pub fn max_ttl_limit(&self) -> Ttl {
-        let members = self.peers.iter().filter(|peer| self.newest().is_none_or(|members| members.contains(&peer.name)));
-        members.filter_map(KnownPrimary::marker).map(|marker| marker.max_ttl).fold(self.rules.max_ttl, Ttl::min)
-    }
-
-    /// Whether this proxy is writing its configured `max_ttl` into markers that have a lower one. It does so only while
-    /// every member is connected: a member that it has not read does not limit the ttl, and could keep the lower value
-    /// unnoticed.
-    pub fn is_raising(&self) -> bool {
-        let is_connected = |peer: &&KnownPrimary| peer.is_reached == Some(true) && peer.marker().is_some();
-        self.rules.is_max_ttl_explicit
-            && self.max_ttl_limit() < self.rules.max_ttl
-            && self.newest().is_some_and(|members| self.members().filter(is_connected).count() == members.names().len())
-    }
-
-    /// Returns the largest `max_ttl` in any marker that has been read.
-    pub fn stored_max_ttl(&self) -> Option<Ttl> {
-        self.stored_max_ttl
-    }
-
-    /// Returns the longest ttl that a lock may have, which determines the length of a quarantine.
-    fn longest(&self) -> Ttl {
-        self.explicit_max_ttl.max(self.stored_max_ttl).unwrap_or(self.rules.max_ttl)
-    }
-
-    /// Returns the `max_ttl` in the primary's marker.
-    pub fn max_ttl_of(&self, node: NodeId) -> Option<Ttl> {
-        self.peers[node.index()].marker().map(|marker| marker.max_ttl)
     }
 
     /// Returns the epoch of a reachable primary, if its marker was written to the running process.

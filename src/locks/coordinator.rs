@@ -48,6 +48,7 @@ pub use self::reporting::history::LOG_TARGET as HISTORY_TARGET;
 pub use self::reporting::holds::KnownGrant;
 pub use self::reporting::lock_stats::{HeldNow, LockStats, PatternStats};
 pub use self::reporting::no_quorum::NoQuorum;
+pub use self::reporting::owned::grant_id;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};
 use self::stalls::Stalls;
 use self::stragglers::Stragglers;
@@ -56,10 +57,9 @@ use self::waiting::writer_sign::WriterSigns;
 use crate::clock::{self, Clock};
 use crate::counters::Counters;
 use crate::entropy::Entropy;
-use crate::limits::{ATTEMPTS_DEFAULT, QUEUES_SCANNED};
-use crate::lock::queue::Summary;
-pub use crate::lock::queue::{HeldBy, QueueLimits, SeenHolder};
-use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, Resource, SafetyBounds, Token, Ttl};
+use crate::limits::ATTEMPTS_DEFAULT;
+pub use crate::lock::queue::QueueLimits;
+use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, SafetyBounds, Ttl};
 use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket, WallClock};
 use crate::set::LockSet;
 use crate::settings::{LockLimits, SessionConfig};
@@ -335,52 +335,5 @@ impl Coordinator {
         let waiters = QueueLimits { waiters: limits.waiters, waiters_per_key: limits.waiters_per_key };
         self.queues.change(|queues| queues.set_limits(waiters));
         self.limit_sessions(&limits);
-    }
-}
-
-/// A snapshot of a session lock, for monitoring.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BoundLockView {
-    pub resource: Resource,
-    pub token: Token,
-    /// The ID of the client that owns the connection.
-    pub client: u64,
-    /// The time until which the lock is valid, according to its grant or last successful renewal. It is renewed well
-    /// before then.
-    pub until: Moment,
-}
-
-/// A snapshot of one lock's wait queue, for monitoring.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QueueSummary {
-    pub resource: Resource,
-    pub waiters: usize,
-    /// The lock's holder according to the waiters' last attempt, or `None` if no attempt has found one.
-    pub holder: Option<SeenHolder>,
-    /// The ID of the holder's client, if the lock is a session lock on this proxy.
-    pub client: Option<u64>,
-}
-
-impl Coordinator {
-    /// Returns up to `max` locks with the longest wait queues, longest first. If there are very many
-    /// queues only some are examined, because the scan holds the mutex that all waiters need.
-    pub fn longest_queues(&self, max: usize) -> Vec<QueueSummary> {
-        let lines = self.queues.read(|queues| queues.longest(max, QUEUES_SCANNED));
-        let summary = |it: Summary| QueueSummary {
-            resource: it.name.resource,
-            waiters: it.waiters,
-            holder: it.holder,
-            client: None,
-        };
-        let mut queues: Vec<_> = lines.into_iter().map(summary).collect();
-        for QueueSummary { resource, holder, client, .. } in &mut queues {
-            let Some(SeenHolder { by: HeldBy::Record(record), since, is_exact }) = holder else { continue };
-            if let Some(granted_at) = self.stats().and_then(|stats| stats.granted_at(resource, record)) {
-                *since = granted_at;
-                *is_exact = true;
-            }
-            *client = Token::of_record(&*record).ok().and_then(|token| self.client_of(resource, &token));
-        }
-        queues
     }
 }

@@ -245,6 +245,8 @@ pub const RECONNECT_FIRST: Duration = Duration::from_millis(50);
 /// refilled until a proxy has reconnected.
 pub const RECONNECT_MAX: Duration = Duration::from_millis(250);
 
+/// A ttl below this was probably meant in seconds. The primaries are not to blame if it ends before they reply.
+pub const UNUSUAL_TTL_MS: u64 = 100;
 /// Number of keys that a primary examines per `SCAN` before it serves other requests.
 pub const SCANNED_KEYS: usize = 500;
 

@@ -25,7 +25,7 @@ use xxhash_rust::xxh64::xxh64;
 pub use self::apply::Applied;
 pub use self::checks::health;
 use self::checks::rehearsal::Rehearsals;
-pub use self::key_scan::ScannedKeys;
+pub use self::key_scan::{ScannedKeys, escaped};
 pub use self::listener::NoticeListeners;
 use self::refill::servers::refiller;
 use self::refill::veto::publish_off;
@@ -38,6 +38,7 @@ use self::waits::Reclaimed;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::entropy::{Entropy, SystemEntropy};
+use crate::limits::UNUSUAL_TTL_MS;
 use crate::lock::{Moment, Quorum, Resource, Ttl};
 use crate::primary::discovery::cluster::search::Search;
 use crate::primary::discovery::locator::Locator;
@@ -333,6 +334,7 @@ fn settings(
         set_id: (xxh64(config.set_name.as_bytes(), primary.database().into()) >> 32) as u32,
         connect_timeout: config.connect_timeout,
         silence_timeout: config.silence_timeout,
+        fair_timeout: config.node_timeout.min(Duration::from_millis(UNUSUAL_TTL_MS)),
         probe_interval: config.probe_interval,
         tcp: config.tcp,
         reply_nesting: config.reply_nesting,

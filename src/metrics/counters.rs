@@ -123,6 +123,8 @@ counters! {
     Counter rlock_noquorum,
     /// Locks whose validity expired before the reply could be written.
     Counter rlock_too_late,
+    /// The failed acquisitions that had a ttl below 100 ms.
+    Counter rlock_ttl_too_short,
     /// Lock attempts retried after a split vote.
     Counter rlock_split_retries,
     /// Acquisitions whose client disconnected before the reply could be written.

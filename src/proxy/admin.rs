@@ -10,6 +10,7 @@
 
 mod access;
 mod history;
+mod locks;
 mod metrics;
 mod state;
 
@@ -37,9 +38,7 @@ use tokio::time::{sleep, timeout};
 use self::access::Refusal;
 use self::history::{History, Observation};
 use self::metrics::Metrics;
-use crate::limits::{
-    ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL, SHOWN_QUEUES,
-};
+use crate::limits::{ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL};
 use crate::session::Service;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -156,7 +155,7 @@ impl Admin {
     async fn answer_page(&self, request: &Request<Incoming>, peer: &Peer, now: Moment) -> HttpResponse {
         let path = request.uri().path();
         let asset = PAGE.iter().find(|(name, ..)| *name == path);
-        if asset.is_none() && path != "/state" {
+        if asset.is_none() && !["/state", "/locks"].contains(&path) {
             return answer(StatusCode::NOT_FOUND, TEXT, "not found; the paths are /, /metrics, /live and /ready\n");
         }
 
@@ -169,9 +168,13 @@ impl Admin {
             return page(content_type, text);
         }
 
-        self.service.coordinator.find_holders(SHOWN_QUEUES).await;
+        if path == "/locks" {
+            let locks = Box::pin(locks::locks(&self.service, request.uri().query(), &visible)).await;
+            return answer(StatusCode::OK, "application/json", locks.to_string());
+        }
+
         let reason = self.why_not_ready(now);
-        let state = state::state(&self.service, &self.history(), reason.as_deref(), &visible);
+        let state = state::state(&self.service, &self.history(), reason.as_deref());
         answer(StatusCode::OK, "application/json", state.to_string())
     }
 

@@ -12,6 +12,7 @@ mod completions;
 mod exec;
 mod failover;
 mod locks;
+mod own_proxy;
 mod ping;
 mod primaries;
 mod proxy;

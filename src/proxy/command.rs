@@ -35,7 +35,7 @@ pub use self::relayed::{Class, Durability, Effect, LeftState, Relayed, Topic};
 pub use self::rextend::{Rextend, Rmextend};
 pub use self::rinspect::{FoundLock, Rinspect};
 pub use self::rlock::{Rlock, Rmlock};
-pub use self::rlocks::{GrantDetails, HeldLock, Rlocks};
+pub use self::rlocks::{GrantDetails, HeldLock, Rlocks, shown_name};
 pub use self::rprimaries::{ApplyPrimaries, MembersChange};
 pub use self::runlock::{Rmunlock, Runlock};
 use crate::limits::{KEYS_PER_COMMAND, SESSION_TTL_MS};

@@ -40,7 +40,7 @@ use self::read::Values;
 pub use self::settings::{Flag, Sources};
 use self::settings::{GivenValues, Shown};
 pub use self::users::{DEFAULT_USER, User, Users};
-use crate::limits::{LISTEN_DEFAULT, NODE_TIMEOUT_MS_DEFAULT};
+use crate::limits::{LISTEN_DEFAULT, NODE_TIMEOUT_MS_DEFAULT, SILENCE_TIMEOUT_MS_DEFAULT};
 pub use crate::telemetry::Format as LogFormat;
 
 /// The effective configuration. The fields' keys, units and ranges are explained in [`KEYS`].
@@ -437,7 +437,7 @@ fn config(values: &mut Values) -> Option<Config> {
     let quorum = quorum(values, total, primaries_key(&primaries));
     let password = values.password(&keys::AUTH_PASSWORD, &keys::AUTH_PASSWORD_FILE);
     let users = values.users(password.is_some());
-    let silence_timeout = duration(values, &keys::SILENCE_TIMEOUT_MS);
+    let (node_timeout, silence_timeout) = timeouts(values);
     let admin = values.admin();
     let config = Config {
         listen,
@@ -459,7 +459,7 @@ fn config(values: &mut Values) -> Option<Config> {
         attempts: count(values, &keys::ATTEMPTS),
         retry_delay: duration(values, &keys::RETRY_DELAY_MS),
         drift: Drift::from_parts_per_million(values.clock_drift()),
-        node_timeout: node_timeout(values, silence_timeout),
+        node_timeout,
         silence_timeout,
         connect_timeout: duration(values, &keys::CONNECT_TIMEOUT_MS),
         probe_interval: duration(values, &keys::PROBE_INTERVAL_MS),
@@ -552,11 +552,18 @@ fn upstream(values: &mut Values, primaries: &[PrimaryAddress]) -> Option<Upstrea
     Some(upstream)
 }
 
-/// Reads `node_timeout_ms`. The default is lowered if necessary, to stay below `silence_timeout_ms`.
-fn node_timeout(values: &mut Values, silence_timeout: Duration) -> Duration {
-    let longest = u64::try_from(silence_timeout.as_millis()).unwrap_or(u64::MAX).saturating_sub(1);
-    let default = NODE_TIMEOUT_MS_DEFAULT.min(longest);
-    Duration::from_millis(values.integer_or(&keys::NODE_TIMEOUT_MS, default))
+/// Reads `node_timeout_ms` and `silence_timeout_ms`. If only one is given, the default of the other makes room for it.
+fn timeouts(values: &mut Values) -> (Duration, Duration) {
+    let (node_ms, silence_ms);
+    if values.is_given(&keys::SILENCE_TIMEOUT_MS) {
+        silence_ms = values.integer(&keys::SILENCE_TIMEOUT_MS);
+        node_ms = values.integer_or(&keys::NODE_TIMEOUT_MS, NODE_TIMEOUT_MS_DEFAULT.min(silence_ms - 1));
+    } else {
+        node_ms = values.integer(&keys::NODE_TIMEOUT_MS);
+        let default = if node_ms < SILENCE_TIMEOUT_MS_DEFAULT { SILENCE_TIMEOUT_MS_DEFAULT } else { 2 * node_ms };
+        silence_ms = values.integer_or(&keys::SILENCE_TIMEOUT_MS, default);
+    }
+    (Duration::from_millis(node_ms), Duration::from_millis(silence_ms))
 }
 
 /// Returns the configuration key from which these primaries came.

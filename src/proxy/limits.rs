@@ -75,9 +75,6 @@ pub const USER_NAME_BYTES: usize = 64;
 /// Maximum number of key patterns for one right of one user.
 pub const USER_PATTERNS: usize = 256;
 
-/// A ttl below this, in milliseconds, is probably a mistake, and is logged once.
-pub const UNUSUAL_TTL_MS: u64 = 100;
-
 /// How long an in-process proxy outlives its job to finish a refill.
 pub const RUN_REFILL_TIME: Duration = Duration::from_secs(5);
 
@@ -184,10 +181,22 @@ pub const LISTED_LOCKS_BYTES: usize = 4 * 1024 * 1024;
 /// Number of locks whose holders and ttls are read from the primaries concurrently while locks are being listed.
 pub const CONCURRENT_INSPECTIONS: usize = 64;
 
-/// Maximum number of session locks shown on the admin page.
-pub const SHOWN_LOCKS: usize = 500;
-/// Maximum number of wait queues shown on the admin page.
+/// Maximum number of holders on the status page.
+pub const SHOWN_LOCKS: usize = 200;
+/// How many of the most awaited locks the status page reads before it scans for others.
 pub const SHOWN_QUEUES: usize = 50;
+/// Maximum number of `SCAN`s for one refresh of the status page.
+pub const SHOWN_SCANS: usize = 200;
+/// Maximum number of names that one refresh of the status page inspects.
+pub const SHOWN_INSPECTIONS: usize = 1_000;
+/// Maximum duration of the search for one refresh of the status page.
+pub const SHOWN_SEARCH_TIME: Duration = Duration::from_secs(2);
+/// How many of a lock's waiters are listed by name.
+pub const NAMED_WAITERS: usize = 3;
+/// The size from which a message to the other proxies is continued in another.
+pub const DETAILS_MESSAGE_BYTES: usize = 8 * 1024;
+/// How long a proxy waits for fresh replies of the primaries before it objects to a restart.
+pub const OBJECTION_REFRESH: Duration = Duration::from_millis(150);
 /// Interval between the samples of the status page's graphs.
 pub const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of samples that are kept for the status page's graphs.

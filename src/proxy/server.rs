@@ -132,6 +132,7 @@ impl Server {
             Service::new(&config, coordinator, counters, drain.clone(), server_info, primaries.max_ttl_limit(), view)
                 .with_primaries(Arc::clone(&primaries));
         renewals.spawn(service.adoption.watch_for_stalls());
+        renewals.spawn(Arc::clone(&service.details).run());
 
         let _reports = start_reports(service.for_admin(&config), &primaries, admin);
 
@@ -215,8 +216,12 @@ fn log_primaries(config: &Config, primaries: &Primaries) {
     tracing::info!(voting = primaries.voting(), of = config.primaries.len(), "primaries that may vote");
 }
 
-/// Warns if the configured `max_ttl_ms` is higher than the one in force.
+/// Warns if the configured `max_ttl_ms` is not the one that the primaries store.
 fn check_max_ttl(config: &Config, primaries: &Primaries) {
+    if let Some(excess) = primaries.judge(false).max_ttl_excess {
+        tracing::warn!("{excess}");
+    }
+
     let max_ttl_ms = primaries.max_ttl_limit().ttl().as_millis();
     if config.is_max_ttl_explicit && max_ttl_ms < config.max_ttl.as_millis() {
         tracing::warn!(

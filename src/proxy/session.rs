@@ -47,6 +47,7 @@ use tracing::level_filters::LevelFilter;
 pub(crate) use self::accept::accept_loop;
 use self::closing::{Activity, Expiry, Idle};
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
+pub(crate) use self::operators::listing::{Overview, overview};
 use self::protection::Origin;
 use self::refresh::Refresh;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
@@ -115,6 +116,8 @@ struct Session {
     in_flight: usize,
     /// Number of in-flight lock commands with `WAIT`, which may block until their lock is free.
     waiting: usize,
+    /// The keys of the last such command, until input arrives after its end.
+    awaited: Resources,
     presence: Arc<ClientPresence>,
     idle: Idle,
     timer: ClientTimer,
@@ -166,6 +169,7 @@ impl Session {
             startable: VecDeque::new(),
             in_flight: 0,
             waiting: 0,
+            awaited: Resources::None,
             presence,
         }
     }
@@ -277,6 +281,9 @@ impl Session {
                 self.idle.touch();
                 self.presence.note_input(count, now);
                 self.locks.record_activity();
+                if self.waiting == 0 {
+                    self.awaited = Resources::None;
+                }
                 if let Some(relay) = &mut self.relay {
                     relay.clear_connect_error();
                 }
@@ -563,8 +570,20 @@ impl Session {
         let blocking = Blocking::of(&command);
         self.waiting += usize::from(blocking == Blocking::All);
         let resources = command.resources();
+        if matches!(command, LockCommand::Runlock(_) | LockCommand::Rmunlock(_)) {
+            self.check_release(&resources);
+        } else if blocking == Blocking::All {
+            self.awaited = resources.clone();
+        }
         let queued = QueuedCommand { reply, command, read_at: Some(now) };
         self.startable.extend(self.key_queues.enter(resources, blocking, queued));
+    }
+
+    /// Warns of a release that was sent while this connection waited for the same lock. Two tasks then share the connection.
+    fn check_release(&self, released: &Resources) {
+        if let Some(resource) = self.awaited.iter().find(|awaited| released.contains(awaited)) {
+            self.service.log_once.blocked_release(resource, self.connection.client());
+        }
     }
 
     /// Whether anything waits for the first lock command in flight.
@@ -1078,7 +1097,7 @@ impl Session {
         match self.idle.check(self.activity()) {
             None => {}
             Some(Expiry::Drain) => {
-                tracing::debug!("closing a client: the grace period is nearly over");
+                tracing::debug!("closing a client for the shutdown");
                 if self.client.runs_requests() && self.relay.is_some() {
                     // Requests already sent to the upstream are answered first.
                     self.client.is_closing = true;
@@ -1107,11 +1126,18 @@ impl Session {
 
         if is_draining && self.is_drained() {
             Activity::Drained
+        } else if is_draining && self.is_only_blocked() {
+            Activity::Blocked
         } else if self.in_flight > 0 || holds || self.relay.as_deref().is_some_and(waits) {
             Activity::Busy
         } else {
             Activity::Quiet
         }
+    }
+
+    /// Whether nothing but a blocking command keeps the client connected.
+    fn is_only_blocked(&self) -> bool {
+        !self.locks.has_locks() && !self.may_release() && self.relay.as_ref().is_some_and(|relay| relay.is_blocked())
     }
 
     /// Whether a drain still waits for the client to release a plain lock.

@@ -14,8 +14,8 @@ use crate::Reply;
 use crate::limits::{ADOPTED_VALUE_BYTES, KEYS_PER_COMMAND, LISTED_LOCKS, OWNER_BYTES, PERMITS, TOKEN_BYTES};
 
 /// The advice in every error about a ttl above `max_ttl_ms`.
-const RAISE: &str = "for locks of up to a day, raise max_ttl_ms in the proxy's file and reload it (SIGHUP), or restart \
-                     the proxy with --set max_ttl_ms=N";
+const RAISE: &str = "renew a shorter lock, or raise max_ttl_ms on all proxies, up to a day. All locks then pause for that long \
+                     if a majority of the primaries loses its data";
 
 /// The advice for lock code on a hash that the proxy refuses.
 pub const HASH_REMEDY: &str =

@@ -172,7 +172,7 @@ class Pods(unittest.TestCase):
         self.assertTrue(proxy.get("/metrics", "admin"))
         self.assertIsNone(proxy.get("/state", "admin"))
         authorization = "Basic " + base64.b64encode(f"default:{PASSWORD}".encode()).decode()
-        self.assertIn('"sessions"', proxy.get("/state", "admin", headers={"Authorization": authorization}))
+        self.assertIn('"primaries"', proxy.get("/state", "admin", headers={"Authorization": authorization}))
 
     def test_cli_connects_as_an_admin_user(self):
         file = "/run/secrets/redlock-proxy/password"

@@ -115,6 +115,8 @@ pub(crate) enum Event {
 
     /// Raises `max_ttl_ms` by this much, on one proxy after another.
     RaiseMaxTtl(Ms),
+    /// Gives these proxies, and any that start later, this lower `max_ttl_ms`, and runs `primaries lower-max-ttl`.
+    LowerMaxTtl(Hosts, Ms),
     /// Configures these members, restarts these proxies, and runs `primaries apply` until it is done.
     ChangeMembers(Hosts, Hosts),
     /// `primaries begin` at these proxies.

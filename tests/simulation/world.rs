@@ -60,6 +60,8 @@ pub(crate) struct World {
     /// The primaries and the `max_ttl_ms` that a proxy gets at its start.
     pub(crate) configured: Hosts,
     pub(crate) max_ttl: Ms,
+    /// Replaces that value. The oracles still allow for the higher one.
+    pub(crate) lowered_max_ttl: Option<Ms>,
     /// A server's time for one command on one lock, in microseconds.
     pub(crate) service_time: u64,
     /// Wakes erratic clients when a request is held up, so that they act meanwhile.
@@ -215,6 +217,7 @@ impl World {
             processes: Vec::new(),
             configured: Hosts::range(0..setup.members),
             max_ttl: setup.max_ttl,
+            lowered_max_ttl: None,
             service_time: 0,
             struck: Arc::default(),
             ledger: Ledger::default(),

@@ -10,7 +10,7 @@ use redlock_proxy::limits::ADMIN_CONNECTIONS;
 use support::{ByteClient, Fleet, Kind, Proxy, Value, run_program, shared, unique_key};
 
 use crate::common::{
-    Page, Rig, SESSION_TTL, admin_address, bind, bound, get, get_until, granted, patient, request, settled, start, take,
+    Page, Rig, SESSION_TTL, admin_address, bind, get, get_until, patient, request, settled, start, take,
 };
 
 /// Starts a proxy with `admin.listen`, and returns it with its admin address.
@@ -159,33 +159,29 @@ async fn status_page_is_self_contained_and_read_only() {
 }
 
 #[tokio::test]
-async fn state_endpoint_lists_sessions_and_queues() {
-    let fleet = shared(Kind::any(), 3).await;
-    let (proxy, address) = start_with_admin(fleet).await;
+async fn the_list_of_locks_has_a_bounded_cost_and_no_token() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let (proxy, address) = start_with_admin(&fleet).await;
+    let fill = "for i = 1, #KEYS do redis.call('SET', KEYS[i], 'someone', 'PX', 600000) end";
+    for server in fleet.iter() {
+        for thousand in 0..20 {
+            let keys: Vec<String> = (0..1_000).map(|number| format!("crowd:{thousand}:{number}")).collect();
+            let words = ["EVAL", fill, "1000"].into_iter().chain(keys.iter().map(String::as_str));
+            assert!(!server.command(&words.collect::<Vec<_>>()).await.is_error());
+        }
+    }
     let (mut holder, mut waiter) = (proxy.connect().await, proxy.connect().await);
-    let script = "<script>alert(1)</script>";
-    let key = format!("{}{script}", unique_key("page"));
-    holder.call(&["CLIENT", "SETNAME", script]).await;
-    let lock = bind(&mut holder, fleet, &key, SESSION_TTL, &["OWNER", "me"]).await;
-    bound(&proxy, 1).await;
-    waiter.send(&["RLOCK", &key, SESSION_TTL, "WAIT", "60000"]).await;
-    let state = get_until(&address, "/state", |page| page.body.contains("\"waiters\":1")).await;
-    assert!(state.headers.contains("content-type: application/json") && state.headers.contains("nosniff"));
-    let state: serde_json::Value = serde_json::from_str(&state.body).expect("JSON");
-    assert_eq!(
-        (&state["queues"][0]["key"], &state["sessions"][0]["key"]),
-        (&key.as_str().into(), &key.as_str().into())
-    );
-    assert_eq!(
-        (&state["sessions"][0]["owner"], &state["sessions"][0]["client"]["name"]),
-        (&"me".into(), &script.into())
-    );
-    assert_eq!(
-        (&state["why_not_ready"], state["primaries"].as_array().map(Vec::len)),
-        (&serde_json::Value::Null, Some(3))
-    );
-    assert!(!state.to_string().contains(&lock.token[3..]), "no token is shown");
-    assert_eq!(holder.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
-    let lock = granted(&waiter.read_reply().await);
-    assert_eq!(waiter.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
+    let lock = bind(&mut holder, &fleet, "awaited", SESSION_TTL, &["OWNER", "me"]).await;
+    waiter.send(&["RLOCK", "awaited", SESSION_TTL, "WAIT", "60000", "OWNER", "you"]).await;
+    get_until(&address, "/locks", |page| page.body.contains(r#""first_waiters":["you"]"#)).await;
+
+    let commands = async || fleet[0].info("total_commands_processed").await.and_then(|it| it.parse::<u64>().ok());
+    let before = commands().await.expect("a number");
+    let page = get(&address, "/locks").await;
+    let cost = commands().await.expect("a number") - before;
+    assert!(cost < 5_000, "{cost} commands");
+
+    assert!(page.headers.contains("content-type: application/json") && page.headers.contains("nosniff"));
+    assert!(page.body.contains(r#""is_partial":true"#) && !page.body.contains(&lock.token[3..]), "{}", page.body);
+    assert!(get(&address, "/locks?crowd%3A19%3A999").await.body.contains(r#""key":"crowd:19:999""#));
 }

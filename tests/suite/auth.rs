@@ -202,7 +202,7 @@ async fn primary_that_refuses_the_password_does_not_vote() {
         let detail = if password.is_empty() { ": it requires a password, and none is configured" } else { "" };
         let reasons: Vec<String> =
             addresses.iter().map(|address| format!("{address} authentication failed{detail}")).collect();
-        let expected = format!("NOQUORUM 0 of 3 primaries answered, 2 needed: {}", reasons.join("; "));
+        let expected = format!("NOQUORUM 0 of 3 primaries voted, 2 needed: {}", reasons.join("; "));
         assert_eq!(reply, Value::error(expected), "{password:?}");
         // The password must not appear in the log or in INFO.
         let shown = format!("{}{}", proxy.log(), proxy.command(&["INFO"]).await.text());

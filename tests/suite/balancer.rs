@@ -46,7 +46,7 @@ impl Balanced {
 
         let stats = format!("127.0.0.1:{}", support::free_port());
         // A user's limit of descriptors is often lower than a service's.
-        let mut settings = settings.replace("maxconn 10000", &format!("maxconn 100\n  stats socket {stats}"));
+        let mut settings = settings.replace("fd-hard-limit 20100", &format!("maxconn 100\n  stats socket {stats}"));
         for (proxy, host) in proxies.iter().zip(["10.0.0.21", "10.0.0.22"]) {
             let admin = admin_address(proxy).await;
             let own = format!("{} port {}", proxy.address(), admin.rsplit(':').next().expect("a port"));

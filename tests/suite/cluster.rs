@@ -16,7 +16,7 @@ use support::{
     Cluster, ClusterOptions, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, run_program, tag_for,
 };
 
-use crate::common::{Lock, PATIENT_TIMEOUTS, PROXY, admin_address, get, granted, settled, start, voters};
+use crate::common::{Browser, Lock, PATIENT_TIMEOUTS, PROXY, admin_address, get, granted, settled, start, voters};
 
 const DAY: &str = "86400000";
 /// The Redis Cluster hash slots that the proxy uses by default as its three primaries.
@@ -133,6 +133,18 @@ async fn slot_shard_and_node_are_shown() {
         let shown = &state["primaries"][index];
         assert!(shown["slot"] == slot && shown["shard"] == shard && shown["node"] == cluster.id(index), "{shown}");
     }
+}
+
+#[tokio::test]
+async fn shards_and_their_locks_are_shown_in_a_browser() {
+    let cluster = masters(Kind::any(), 3).await;
+    let proxy = start(options([cluster.address(1)]).set("admin.listen", "127.0.0.1:0")).await;
+    hold(&proxy, "job").await;
+
+    let mut page = Browser::open(&admin_address(&proxy).await).await;
+    let card = format!("slot:{}|✓ votes|shard 1, node {}|at {}", SLOTS[0], &cluster.id(0)[..8], cluster.address(0));
+    page.shows("servers", &[&card]).await;
+    page.shows("locks", &["job|"]).await;
 }
 
 #[tokio::test]

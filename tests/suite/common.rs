@@ -9,6 +9,7 @@
 //! * `bystander`: a background client that must keep being served.
 //! * `descriptors`: file descriptor limits.
 //! * `http`: a client for the admin endpoints.
+//! * `browser`: the status page in Chromium.
 //! * `macos`: an emulation of what differs there.
 //!
 //! A test that injects no faults only needs its own keys ([`unique_key`](support::unique_key)), and uses the servers
@@ -16,6 +17,7 @@
 //! and proxy ([`Rig::shared_relayed`]). A test that kills servers, or counts their commands, also needs its own servers
 //! ([`Rig::direct`], [`Rig::relayed`]).
 
+mod browser;
 mod bystander;
 mod descriptors;
 mod http;
@@ -27,6 +29,7 @@ mod rigs;
 mod scripted;
 mod sessions;
 
+pub(crate) use browser::Browser;
 pub(crate) use bystander::Bystander;
 pub(crate) use descriptors::{need_descriptors, with_descriptors};
 pub(crate) use http::{Page, admin_address, get, get_until, request};

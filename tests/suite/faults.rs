@@ -184,7 +184,7 @@ async fn majority_down(failure: Failure) {
                 assert!(took < Duration::from_secs(10), "{case} took {took:?}, with a timeout of 1 s");
                 let (summary, reasons) = reasons(&reply);
                 let (answered, needed) = (primaries - victims, primaries / 2 + 1);
-                let expected = format!("NOQUORUM {answered} of {primaries} primaries answered, {needed} needed");
+                let expected = format!("NOQUORUM {answered} of {primaries} primaries voted, {needed} needed");
                 assert_eq!(summary, expected, "{case}: {reply:?}");
                 let named: Vec<_> = reasons.iter().map(|(address, _)| address.clone()).collect();
                 assert_eq!(named, (0..victims).map(|victim| rig.address(victim)).collect::<Vec<_>>(), "{case}");

@@ -293,7 +293,7 @@ async fn reply_nesting_bounds_what_a_primary_may_answer() {
         node.once("SET", Action::Reply(nested));
         let reply = proxy.command(&["RLOCK", "job", "30000"]).await.text();
         // An array is an invalid reply to SET at any depth, but only one that is nested too deeply closes the link.
-        assert!(reply.starts_with("NOQUORUM 0 of 1 primaries answered, 1 needed: "), "{reply}");
+        assert!(reply.starts_with("NOQUORUM 0 of 1 primaries voted, 1 needed: "), "{reply}");
         let reconnected = async || proxy.info("primary0").await.is_some_and(|line| line.contains(",reconnects=1,"));
         if fine {
             assert!(reply.ends_with("an answer of an unexpected type"), "{reply}");

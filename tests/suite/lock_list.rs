@@ -213,6 +213,67 @@ async fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[tokio::test]
+async fn locks_shows_the_clients_and_ages_of_another_proxy() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let (granting, asked) = (start(patient(fleet.addresses())).await, start(patient(fleet.addresses())).await);
+    let mut client = granting.connect().await;
+    client.call(&["CLIENT", "SETNAME", "100%"]).await;
+    let kinds: [&[&str]; 4] =
+        [&["OWNER", "a b"], &["SESSION"], &["SESSION", "PERMITS", "2"], &["OWNER", "c", "SHARED"]];
+    // So many that the question takes several messages.
+    for (number, options) in kinds.iter().cycle().take(400).enumerate() {
+        granted(&client.call(&[&["RLOCK", &format!("job {number}\n"), "60000"], *options].concat()).await);
+    }
+
+    let is_known = |lock: &serde_json::Value| {
+        lock["age_ms"].is_u64() && lock["client"].as_str().is_some_and(|client| client.ends_with(" 100%"))
+    };
+    let knows_all = async || {
+        let (_, stdout, _) = run(&["locks", "--json", "--via", &asked.address()]).await;
+        serde_json::from_str::<Vec<_>>(&stdout).expect("JSON").iter().filter(|lock| is_known(lock)).count() == 400
+    };
+    support::eventually(knows_all, "the other proxy's answers").await;
+}
+
+#[tokio::test]
+async fn locks_takes_a_name_and_the_proxys_file() {
+    let fleet = shared(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses()).password("secret").set("key_prefix", unique_key("named") + ":")).await;
+    for key in ["leader", "leader2", "invoice:4711", "a[1]"] {
+        granted(&proxy.command(&["RLOCK", key, "60000"]).await);
+    }
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let settings = format!("listen: ['0.0.0.0:{}']\nprimaries: [a:1]\nauth: {{password: secret}}\n", proxy.port());
+    std::fs::write(&file, settings).expect("the write succeeds");
+    let file = file.path().to_str().expect("UTF-8");
+
+    for key in ["leader", "invoice:4711", "a[1]"] {
+        let (code, stdout, stderr) = run(&["locks", key, "--config", file]).await;
+        assert!(code == Some(0) && stdout.contains(key) && stdout.ends_with("\n1 lock.\n"), "{stdout}{stderr}");
+    }
+    assert_eq!(run(&["locks", "other", "--config", file]).await.1, "No held lock matches other.\n");
+    let (_, stdout, stderr) = run(&["primaries", "--config", file]).await;
+    assert!(stdout.contains("ROUND TRIP") && stdout.contains("locks pause for "), "{stdout}{stderr}");
+}
+
+#[tokio::test]
+async fn a_listing_by_owner_reads_the_records_in_batches() {
+    const LOCKS: u64 = 2_000;
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses())).await;
+    let mut client = proxy.connect().await;
+    for number in 0..LOCKS {
+        granted(&client.call(&["RLOCK", &format!("job:{number}"), "60000", "OWNER", &format!("host-{number}")]).await);
+    }
+
+    let commands = async || fleet[0].info("total_commands_processed").await.and_then(|it| it.parse::<u64>().ok());
+    let before = commands().await.expect("a number");
+    assert_eq!(client.call(&["RLOCKS", "OWNER", "host-7"]).await.items().len(), 1);
+    let cost = commands().await.expect("a number") - before;
+    assert!(cost < LOCKS / 2, "{cost} commands");
+}
+
+#[tokio::test]
 async fn locks_and_break_subcommands_list_and_break_a_lock() {
     let fleet: &Fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("key_prefix", unique_key("listed") + ":")).await;

@@ -134,7 +134,7 @@ async fn noquorum_names_each_primary_and_its_reason() {
         server.kill();
     }
     let expected = format!(
-        "-NOQUORUM 0 of 3 primaries answered, 2 needed: {} connection refused; {} connection refused; {} connection refused\r\n",
+        "-NOQUORUM 0 of 3 primaries voted, 2 needed: {} connection refused; {} connection refused; {} connection refused\r\n",
         addresses[0], addresses[1], addresses[2]
     );
     let all_refuse = async || {

@@ -106,7 +106,7 @@ async fn rmlock_without_a_quorum_keeps_none() {
     let keys = keys(3);
     rig.relays[..2].iter().for_each(|relay| relay.set_both(Fault::BlackHole));
     let (head, list) = reasons(&call(&mut client, "RMLOCK", &keys, &["30000"]).await);
-    assert_eq!(head, "NOQUORUM 1 of 3 primaries answered, 2 needed");
+    assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
     assert_eq!(list.len(), 2, "{list:?}");
     assert!(call(&mut client, "RMUNLOCK", &keys, &["t"]).await.is_error_with("NOQUORUM"));
     assert!(call(&mut client, "RMEXTEND", &keys, &["t", "1000"]).await.is_error_with("NOQUORUM"));

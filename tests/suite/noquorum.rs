@@ -58,7 +58,7 @@ async fn noquorum_names_each_kind_of_server_error() {
         ] {
             let reply = proxy.command(&[&[command], commands].concat()).await;
             let expected = format!(
-                "NOQUORUM 1 of 3 primaries answered, 2 needed: {} {reason}; {} {reason}",
+                "NOQUORUM 1 of 3 primaries voted, 2 needed: {} {reason}; {} {reason}",
                 nodes[0].address(),
                 nodes[1].address()
             );
@@ -97,7 +97,7 @@ async fn noquorum_reports_disagreement_among_primaries() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
     let expected =
-        format!("NOQUORUM 2 of 3 primaries answered, 2 needed that agree: {} connection lost", nodes[2].address());
+        format!("NOQUORUM 2 of 3 primaries voted, 2 needed that agree: {} connection lost", nodes[2].address());
 
     voters(&proxy, 3).await;
     nodes[0].once("EVALSHA", Action::bytes(":1\r\n"));
@@ -223,7 +223,7 @@ async fn failed_probe_does_not_mark_a_primary_as_replica() {
     let options = patient(nodes.iter().map(ScriptedNode::address)).set("probe_interval_ms", 100);
     let proxy = start(options.set("quorum", 3)).await;
     nodes[0].on("ROLE", Action::error("BUSY Redis is busy running a script."));
-    let expected = Value::error(format!("NOQUORUM 2 of 3 primaries answered, 3 needed: {} busy", nodes[0].address()));
+    let expected = Value::error(format!("NOQUORUM 2 of 3 primaries voted, 3 needed: {} busy", nodes[0].address()));
     eventually(
         async || proxy.command(&["RLOCK", &unique_key("reasons"), LONGEST_TTL]).await == expected,
         "the probe to be refused",

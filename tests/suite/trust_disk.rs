@@ -8,7 +8,7 @@ use support::{
 };
 
 use crate::common::{
-    PROXY, admin_address, former, get_until, granted, patient, settled, start, take_with_retries, voters,
+    Browser, PROXY, admin_address, former, get_until, granted, patient, settled, start, take_with_retries, voters,
 };
 use crate::omissions::censors;
 
@@ -278,6 +278,16 @@ async fn each_member_shows_which_settings_it_lacks() {
     get_until(&admin_address(&proxy).await, "/state", |page| verdicts.iter().all(|it| page.body.contains(it))).await;
     crash(&mut fleet[..2]).await;
     refuses(&proxy, "restarted without a valid seal").await;
+}
+
+#[tokio::test]
+async fn trust_in_each_disk_is_shown_in_a_browser() {
+    let fleet = Fleet::start_with(Kind::any_with(Feature::AppendOnlyFile), 3, ServerOptions::syncing()).await;
+    let proxy = sealed(options(fleet.addresses()).set("admin.listen", "127.0.0.1:0")).await;
+    fleet[0].config_set("appendfsync", "everysec").await;
+
+    let verdicts = ["not be trusted: it needs appendfsync always", "be trusted, even"];
+    Browser::open(&admin_address(&proxy).await).await.shows("servers", &verdicts).await;
 }
 
 #[tokio::test]

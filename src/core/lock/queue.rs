@@ -41,8 +41,7 @@ use self::notice::Departure;
 pub use self::notice::{Listed, OwnerHash, QueueNotice};
 use self::served::Served;
 use self::turns::{Keys, Turns};
-pub use self::vacancy::{Finding, HeldBy, SeenHolder};
-pub use self::view::Summary;
+pub use self::vacancy::{Finding, HeldBy};
 use super::{Arrival, Moment, Resource};
 use crate::limits::QUEUE_POSITION_TTL;
 
@@ -99,7 +98,7 @@ pub enum Step {
 pub enum Exit {
     /// It holds the lock until `expiry`.
     Granted {
-        holder: SeenHolder,
+        holder: HeldBy,
         expiry: Moment,
     },
     TookOver,

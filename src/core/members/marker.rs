@@ -1,7 +1,8 @@
 //! The marker: a key without an expiry by which proxies detect that a primary has lost data. No I/O.
 //!
 //! The format is `1 <set> <N> <max_ttl_ms> <run> <epoch> <state>`. The version is 2 once the membership has changed: the
-//! primary then does not vote without its membership record (`members`).
+//! primary then does not vote without its membership record (`members`). While `max_ttl_ms` is being [lowered](super::max_ttl),
+//! its field is `<old>><new>`.
 //!
 //! A primary that loses its data loses the marker too. One restored from an old snapshot has a marker whose run id
 //! differs from the server's. Each loss gets a new epoch, so a proxy also notices a loss that another proxy has already
@@ -41,8 +42,10 @@ pub struct Marker {
     pub set: Arc<str>,
     /// Number of primaries in the set.
     pub total: usize,
-    /// The longest ttl that the proxies may grant.
+    /// The longest ttl that a lock may have.
     pub max_ttl: Ttl,
+    /// A lower limit for the locks that are granted or extended from now on.
+    pub lowered_to: Option<Ttl>,
     /// The run id of the server to which this marker was written.
     pub run: Arc<str>,
     pub epoch: Epoch,
@@ -60,10 +63,14 @@ impl Marker {
         let mut words = core::str::from_utf8(value).ok()?.split(' ');
         let mut next = || words.next().filter(|word| !word.is_empty());
         let version = next()?;
+        let set = next().filter(|set| is_set_name(set))?.into();
+        let total = number(next()?).and_then(|total| usize::try_from(total).ok())?;
+        let (max_ttl, lowered_to) = ttls(next()?)?;
         let marker = Self {
-            set: next().filter(|set| is_set_name(set))?.into(),
-            total: number(next()?).and_then(|total| usize::try_from(total).ok())?,
-            max_ttl: number(next()?).filter(|millis| MAX_TTL_MS.contains(millis)).and_then(Ttl::from_millis)?,
+            set,
+            total,
+            max_ttl,
+            lowered_to,
             run: next()?.into(),
             epoch: epoch(next()?)?,
             state: match next()? {
@@ -76,6 +83,11 @@ impl Marker {
         };
         let is_known_version = [VERSION, VERSION_WITH_RECORD].contains(&version);
         (is_known_version && words.next().is_none() && (1..=PRIMARIES).contains(&marker.total)).then_some(marker)
+    }
+
+    /// Returns the longest ttl that may be granted.
+    pub fn limit(&self) -> Ttl {
+        self.lowered_to.unwrap_or(self.max_ttl)
     }
 
     /// Whether both markers describe the same data in the same state, that is, differ at most in `max_ttl`.
@@ -91,15 +103,27 @@ impl Marker {
 
 impl fmt::Display for Marker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { set, total, max_ttl, run, epoch: Epoch(epoch), state, is_in_grace, needs_record } = self;
+        let Self { set, total, max_ttl, lowered_to, run, epoch: Epoch(epoch), state, is_in_grace, needs_record } = self;
         let version = if *needs_record { VERSION_WITH_RECORD } else { VERSION };
         let state = match state {
             MarkerState::Sound => "sound",
             MarkerState::Forgot if *is_in_grace => "grace",
             MarkerState::Forgot => "forgot",
         };
-        write!(f, "{version} {set} {total} {} {run} {epoch:032x} {state}", max_ttl.as_millis())
+        write!(f, "{version} {set} {total} {}", max_ttl.as_millis())?;
+        if let Some(lowered_to) = lowered_to {
+            write!(f, ">{}", lowered_to.as_millis())?;
+        }
+        write!(f, " {run} {epoch:032x} {state}")
     }
+}
+
+/// Parses `max_ttl`, and the value to which it is being lowered.
+fn ttls(word: &str) -> Option<(Ttl, Option<Ttl>)> {
+    let ttl = |word| number(word).filter(|millis| MAX_TTL_MS.contains(millis)).and_then(Ttl::from_millis);
+    let Some((old, new)) = word.split_once('>') else { return Some((ttl(word)?, None)) };
+    let (old, new) = (ttl(old)?, ttl(new)?);
+    (new < old).then_some((old, Some(new)))
 }
 
 /// Parses a decimal number, accepting only its canonical form: no sign and no leading zeros.

@@ -47,6 +47,9 @@ pub(super) struct KnownPrimary {
     pub(super) was_blank: Option<bool>,
     /// When an operator stated that no lock is held, until that statement has waived a quarantine or has lapsed.
     pub(super) waived_at: Option<Moment>,
+    /// The epoch of its marker when an operator asked to lower `max_ttl`. Only that marker is lowered, so the command does not
+    /// fight another proxy's raise.
+    pub(super) lowers_epoch: Option<Epoch>,
     pub(super) disk: KnownDisk,
     pub(super) vector: KnownVector,
     /// Whether the proxy has started a write or a read of this primary's marker and is still waiting for the reply.
@@ -101,6 +104,7 @@ impl KnownPrimary {
             disk: KnownDisk::default(),
             was_blank: None,
             waived_at: None,
+            lowers_epoch: None,
             vector: KnownVector::default(),
             is_busy: false,
             next_write_at: None,

@@ -63,6 +63,7 @@ impl Membership {
             set: Arc::clone(&self.rules.set),
             total: 0,
             max_ttl: self.longest(),
+            lowered_to: self.pending_limit(),
             run: Arc::clone(run),
             epoch,
             state: MarkerState::Forgot,
@@ -148,7 +149,7 @@ impl Membership {
         Some(Marks { marker: Some(marker), members: record(), ..found.clone() })
     }
 
-    /// Returns the marker that records a loss, ends a quarantine or raises `max_ttl`, and when it is due.
+    /// Returns the marker that records a loss, ends a quarantine or changes `max_ttl`, and when it is due.
     fn marker_write(&self, peer: &KnownPrimary, forgot: Marker, now: Moment) -> Option<(Marker, Moment)> {
         if self.newest.is_some() && !self.is_undisputed_member(peer) {
             return None;
@@ -162,11 +163,11 @@ impl Membership {
                 Some((forgot, now))
             }
 
-            // A raise takes a new epoch, like every other change of a sound marker.
-            (Standing::Sound(_), Some(marker)) if marker.max_ttl < self.rules.max_ttl && self.is_raising() => {
-                Some((Marker { max_ttl: self.rules.max_ttl, epoch: forgot.epoch, ..marker.clone() }, now))
+            // Every change of a sound marker takes a new epoch.
+            (Standing::Sound(_), Some(marker)) => {
+                let (changed, due) = self.max_ttl_write(peer, marker, now)?;
+                Some((Marker { epoch: forgot.epoch, ..changed }, due))
             }
-            (Standing::Sound(_), _) => None,
 
             // The proxy that marked the loss may have missed a raise, and would end the quarantine too early.
             (_, Some(marker)) if marker.max_ttl < self.longest() => Some((forgot, now)),

@@ -133,6 +133,7 @@ impl World {
         let max_ttl = Ttl::from_millis(max_ttl).expect("in range");
         let (set, run, epoch) = ("main".into(), self.runs[index].as_str().into(), Epoch(1 << 64 | index as u128));
         Marker {
+            lowered_to: None,
             set,
             total: self.runs.len(),
             max_ttl,

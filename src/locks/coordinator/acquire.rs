@@ -40,7 +40,7 @@ use super::{AcquireRequest, ClientPresence, Coordinator, LockSlot, NoQuorum};
 use crate::clock;
 use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::{Binding, ValidityWindow};
-use crate::limits::{REPAIR_DELAY, TAKE_OVER_TIME};
+use crate::limits::{REPAIR_DELAY, TAKE_OVER_TIME, UNUSUAL_TTL_MS};
 use crate::lock::queue::Rank;
 use crate::lock::{
     AcquireVerdict, AcquireVote, DeleteReason, Fence, FenceNumber, Holder, Moment, NodeId, NodeSet, RaiseVote,
@@ -441,6 +441,10 @@ impl Coordinator {
         (!is_adopted || request.ttl > self.rules.longest_adopted_record(max_ttl)).then_some(max_ttl)
     }
 
+    fn count_short_ttl(&self, failed: Ttl) {
+        self.counters.rlock_ttl_too_short.add((failed.as_millis() < UNUSUAL_TTL_MS).into());
+    }
+
     /// Converts the result of a request's last attempt into that of the acquire command, and updates the statistics. If
     /// the attempt took the lock over on a quorum, also replaces the previous token on the remaining primaries.
     pub(crate) fn counted(&self, request: &AcquireRequest, mut decided: Decided, client: &ClientPresence) -> Acquired {
@@ -485,7 +489,10 @@ impl Coordinator {
                 Acquired::Granted(Grant(attempt))
             }
             Decided::Held | Decided::Split(_) => Acquired::Refused,
-            Decided::Unsettled(_, reason) => Acquired::NoQuorum(reason),
+            Decided::Unsettled(_, reason) => {
+                self.count_short_ttl(request.ttl);
+                Acquired::NoQuorum(reason)
+            }
         }
     }
 }
@@ -706,6 +713,7 @@ impl Grant {
     /// that accepted the renewal, as having answered.
     pub(crate) fn too_late_on(self, renewed_on: NodeSet) -> NoQuorum {
         self.0.coordinator.counters.rlock_too_late.increment();
+        self.0.coordinator.count_short_ttl(self.0.key.round.window.ttl);
         let (answered, reasons) = self.0.key.round.report();
         self.0.coordinator.explain_too_late((answered.union(renewed_on), reasons))
     }

@@ -65,6 +65,11 @@ impl Coordinator {
         if found.is_incomplete { Inspection { state: LockState::Unknown, ..found } } else { found }
     }
 
+    /// Updates this proxy's view of the members, since every batch ends with a read of the marker.
+    pub async fn read_markers(&self) {
+        self.inspect_record(&Resource::reserved(b"trial"), |seen, _| seen.is_complete(), Voters::All).await;
+    }
+
     /// Returns whose replies operators are shown: in a grace period, no quorum would answer otherwise.
     fn shown_voters(&self) -> Voters {
         if self.set.has_grace() && self.set.wait().is_some() { Voters::SoundOrInGrace } else { Voters::Sound }

@@ -18,16 +18,18 @@ mod resume;
 mod restart;
 mod strays;
 
+use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dashmap::{DashMap, DashSet};
 
+use self::leases::BoundLock;
 use self::leases::Leases;
 use self::loss_log::LossLog;
 use self::renewals::Renewals;
 use self::repair::Repairs;
-use super::{BoundLockView, Coordinator, SessionRules};
+use super::{Coordinator, SessionRules, grant_id};
 use crate::lock::{Moment, Resource, Token};
 use crate::settings::LockLimits;
 
@@ -84,11 +86,12 @@ impl SessionLimits {
 }
 
 impl Coordinator {
-    /// Returns up to `max` locks that are bound to connections, sorted by name.
-    pub fn bound_locks(&self, max: usize) -> Vec<BoundLockView> {
-        let mut locks = self.keeping.leases.sample(max);
-        locks.sort_unstable_by(|one, other| one.resource.cmp(&other.resource));
-        locks
+    /// Returns the session locks of this name: each one's [ID](grant_id), when it was granted, and its client's ID.
+    pub fn bound_grants(&self, name: &Resource) -> Vec<(u64, Moment, u64)> {
+        let grant = |bound: &Arc<BoundLock>| {
+            Some((grant_id(bound.name.resource(), bound.name.token()), bound.granted_at()?, bound.session.client()))
+        };
+        self.keeping.leases.listeners_of(name).iter().filter_map(grant).collect()
     }
 
     /// Runs a task of a repair. Votes start those, and are also cast while the runtime is dropped.

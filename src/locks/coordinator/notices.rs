@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::coordinator::Coordinator;
+use crate::limits::QUEUES_SCANNED;
 use crate::lock::queue::Name;
 use crate::lock::{NodeId, Resource, SafetyBounds};
 use crate::primary::operation::Announce;
@@ -29,7 +30,7 @@ impl Coordinator {
         self.publish(NoticeKind::Broken, &resource.client_name());
     }
 
-    /// Sends the other proxies a message about adoption or a restart. Each gets it once from every primary, or not at all.
+    /// Sends the other proxies a message that does not concern the engine. Each gets it once from every primary, or not at all.
     pub fn tell_proxies(&self, message: Bytes) {
         self.publish_unnamed(NoticeKind::Message(message));
     }
@@ -106,5 +107,17 @@ impl Coordinator {
     /// Returns the number of waiters for this lock at all proxies, as far as their notices show.
     pub fn all_waiters(&self, resource: &Resource) -> usize {
         self.queues.read(|queues| queues.waiters_for(resource) + queues.remote_waiters_for(resource))
+    }
+
+    /// Returns the names of this proxy's first `max` waiters for a lock, each with its arrival by the members' clocks.
+    pub fn first_waiters(&self, resource: &Resource, max: usize) -> Vec<(u64, String)> {
+        let waiters = self.queues.read(|queues| queues.first_waiters(resource, max));
+        waiters.into_iter().map(|(arrival, waiter)| (arrival.0, waiter.name())).collect()
+    }
+
+    /// Returns up to `max` locks with the most waiters. If there are very many queues only some are examined, because that
+    /// holds the mutex which all waiters need.
+    pub fn most_awaited(&self, max: usize) -> Vec<Resource> {
+        self.queues.read(|queues| queues.most_awaited(max, QUEUES_SCANNED))
     }
 }

@@ -5,7 +5,7 @@ pub(super) mod history;
 pub(crate) mod holds;
 pub(super) mod lock_stats;
 pub(super) mod no_quorum;
-mod owned;
+pub(super) mod owned;
 mod patterns;
 
 use std::sync::OnceLock;

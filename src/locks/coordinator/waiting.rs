@@ -60,7 +60,7 @@ impl Coordinator {
             }
             let began = self.clock.now();
             let ended = 'wait: {
-                let Ok(position) = self.join_queues(&request) else {
+                let Ok(position) = self.join_queues(&request, &client) else {
                     break 'wait Box::pin(self.reject(&mut request, &client)).await;
                 };
                 self.log_wait_begin(&request);

@@ -160,6 +160,8 @@ pub(crate) struct Settings {
     pub(crate) set_id: u32,
     pub(crate) connect_timeout: Duration,
     pub(crate) silence_timeout: Duration,
+    /// A request with a shorter timeout does not count as one that the primary has missed.
+    pub(crate) fair_timeout: Duration,
     pub(crate) probe_interval: Duration,
     pub(crate) tcp: Tcp,
     pub(crate) reply_nesting: usize,

@@ -202,9 +202,10 @@ impl SharedMembers {
             self.log_standings(&known);
             self.counters.quarantines.add(known.quarantines() - before);
             self.max_ttl_limit.set(known.max_ttl_limit());
-            if let Some((from, to)) = stored.zip(known.stored_max_ttl()).filter(|(from, to)| from < to) {
+            if let Some((from, to)) = stored.zip(known.stored_max_ttl()).filter(|(from, to)| from != to) {
+                let how = if from < to { "raised" } else { "lowered" };
                 let [from, to] = [from, to].map(Ttl::as_millis);
-                tracing::info!(target: NOTICE, "the set's max_ttl_ms is raised from {from} to {to}");
+                tracing::info!(target: NOTICE, "the set's max_ttl_ms is {how} from {from} to {to}");
             }
             self.quorum.store(known.quorum().to_bits(), Ordering::Release);
             self.oldest_valid_view.store(known.oldest_valid_view(), Ordering::Release);

@@ -3,6 +3,7 @@
 //! - `RPRIMARIES APPLY` makes the configured primaries the members of the set, one change at a time.
 //! - `RPRIMARIES BEGIN` restarts a set that cannot recover by itself.
 //! - `RPRIMARIES BEGIN NOW` also ends the quarantines, on the operator's word that no lock is held.
+//! - `RPRIMARIES LOWER` lowers the stored `max_ttl_ms` to this proxy's setting.
 //!
 //! Each call performs the next step, or reports what it is waiting for. All progress is stored on the primaries, so the
 //! next call continues from there, through any proxy. [`ChangeStep`] plans the steps, and [`Promise`] decides between
@@ -18,8 +19,8 @@ use super::POLL_INTERVAL;
 use crate::limits::{PRIMARIES, REFILL_WAIT_MS_DEFAULT, ROUND_MAX_DURATION, WAIVER_TIMEOUT};
 use crate::lock::{Moment, NodeId, Quorum, Resource, Ttl};
 use crate::primary::members::{
-    BEGIN, BEGIN_NOW, BallotNumber, CandidateState, ChangeStep, FreshStart, Members, Membership, Name, NoFreshStart,
-    Obstacle, Outbid, Promise, Waiver,
+    BEGIN, BEGIN_NOW, BallotNumber, CandidateState, ChangeStep, Excess, FreshStart, Members, Membership, Name,
+    NoFreshStart, Obstacle, Outbid, Promise, Waiver,
 };
 use crate::primary::operation::{Negotiate, PaxosStateVote};
 use crate::primary::shared_members::SharedMembers;
@@ -56,6 +57,10 @@ pub enum Applied {
     Granting,
     /// The maximum lock ttl, which is stored in the marker on each primary, is being raised to this value.
     Raising(Ttl),
+    /// The stored `max_ttl_ms` is being lowered.
+    Lowering(Excess),
+    /// The stored `max_ttl_ms` does not exceed this proxy's setting.
+    Lowered,
     /// The membership change cannot continue until these members vote, which takes at most this long.
     Waiting(Vec<Name>, Duration),
     /// The next change must wait this long, until the previous generation and its locks are over.
@@ -90,7 +95,8 @@ impl Applied {
     /// The outcome as one machine-readable word.
     pub const fn state(&self) -> &'static str {
         match self {
-            Self::Done | Self::Granting => "done",
+            Self::Done | Self::Granting | Self::Lowered => "done",
+            Self::Lowering(_) => "lowering",
             Self::Changed { .. } => "changed",
             Self::Planned(..) | Self::PlannedNow(..) => "planned",
             Self::Begun(..) | Self::BegunNow => "begun",
@@ -147,6 +153,8 @@ impl fmt::Display for Applied {
                 write!(f, "the set has begun again with the members {members}: locks are granted in {pause} s")
             }
             Self::Raising(max_ttl) => write!(f, "max_ttl_ms is raised to {}", max_ttl.as_millis()),
+            Self::Lowering(excess) => excess.fmt(f),
+            Self::Lowered => f.write_str("the primaries store no higher max_ttl_ms than this proxy's"),
             Self::Waiting(names, left) => {
                 write!(f, "{} must vote first", listed(names))?;
                 if left.is_zero() { Ok(()) } else { write!(f, ": in {} s at the latest", seconds(*left)) }
@@ -211,6 +219,31 @@ impl Primaries {
         })
     }
 
+    /// `RPRIMARIES LOWER`: takes the first step of lowering `max_ttl_ms`. The proxies take the second by themselves.
+    pub async fn lower_max_ttl(&self) -> Applied {
+        let begun = self.with_members(|known| match known.max_ttl_excess(self.now()) {
+            None => Ok(Applied::Lowered),
+            Some(excess) if excess.is_lowering || known.lower_max_ttl() => Ok(Applied::Lowering(excess)),
+            Some(_) => Err("all members must vote first: see `redlock-proxy primaries`".to_owned()),
+        });
+        if !matches!(begun, Applied::Lowering(Excess { is_lowering: false, .. })) {
+            return begun;
+        }
+
+        // A proxy with the higher setting raises it again after its next probe, which this one sees at the probe after that.
+        let probe_interval = self.servers[0].probe_interval;
+        tokio::time::sleep((3 * probe_interval).min(ROUND_MAX_DURATION)).await;
+        self.with_members(|known| match known.max_ttl_excess(self.now()) {
+            None => Ok(Applied::Lowered),
+            Some(excess) if excess.is_lowering => Ok(Applied::Lowering(excess)),
+            Some(_) => {
+                Err("the primaries have not kept the lower value: set max_ttl_ms on every proxy and `run --primary` \
+                            job first, and repeat the command"
+                    .to_owned())
+            }
+        })
+    }
+
     fn with_members(&self, step: impl FnOnce(&mut Membership) -> Result<Applied, String>) -> Applied {
         self.shared().and_then(|shared| shared.change(step)).unwrap_or_else(Applied::Blocked)
     }
@@ -246,7 +279,10 @@ impl Primaries {
             return waived;
         }
         let deadline = self.now().after(WAIVER_TIMEOUT);
-        while self.quorum().is_some_and(|quorum| self.voting() < quorum.needed()) {
+        let has_quorum = || self.quorum().is_none_or(|quorum| self.voting() >= quorum.needed());
+        // A check of the set that follows must not find the last members still on their way.
+        let is_joining = || self.all.iter().any(|primary| primary.shown_state() == PrimaryState::Quarantined);
+        while !has_quorum() || (is_joining() && self.now() <= deadline) {
             if self.now() > deadline {
                 let reason = "no quorum votes yet: see `redlock-proxy primaries`, and repeat the command";
                 tracing::warn!(target: LOG_TARGET, "RPRIMARIES BEGIN NOW: {reason}");

@@ -71,7 +71,7 @@ impl ScannedKeys {
 }
 
 /// Escapes glob metacharacters, so that the resulting pattern matches only `text`.
-pub(crate) fn escaped(text: &[u8]) -> Vec<u8> {
+pub fn escaped(text: &[u8]) -> Vec<u8> {
     let is_special = |byte: u8| matches!(byte, b'*' | b'?' | b'[' | b']' | b'\\');
     text.iter().flat_map(|&byte| is_special(byte).then_some(b'\\').into_iter().chain([byte])).collect()
 }

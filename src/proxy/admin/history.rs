@@ -42,6 +42,8 @@ pub(super) struct Observation {
     /// The failures of all commands on adopted locks.
     failed_adopted: u64,
     failed_others: u64,
+    /// The failures that are due to the client's ttl.
+    failed_short: u64,
     relayed: u64,
     waiters: u64,
     p99_us: u64,
@@ -92,7 +94,10 @@ enum Level {
 /// An event that occurs whenever a counter increases: its level, its text, and a function that reads the counter.
 type CountedEvent = (Level, &'static str, fn(&Counters) -> u64);
 
-const COUNTED_EVENTS: [CountedEvent; 6] = [
+const COUNTED_EVENTS: [CountedEvent; 7] = [
+    (Level::Warn, "A lock request failed: its ttl, in milliseconds, is too short", |counters| {
+        counters.rlock_ttl_too_short.value()
+    }),
     (Level::Bad, "A session lock was lost", |counters| counters.session_lost.value()),
     (Level::Warn, "An extension found its lock lost", |counters| counters.rextend_lost.value()),
     (Level::Warn, "A lock was broken with RBREAK", |counters| counters.locks_broken.value()),
@@ -129,6 +134,7 @@ impl Observation {
                 + counters.rextend_noquorum.value()
                 + counters.runlock_noquorum.value()
                 + counters.session_renewal_failures.value(),
+            failed_short: counters.rlock_ttl_too_short.value(),
             relayed: counters.relay_commands.value(),
             waiters: counters.waiters.value(),
             p99_us: view.latency.percentiles(view.now).p99,
@@ -158,7 +164,8 @@ impl History {
         // A failed acquisition of an adopted lock is in two counters, so their sum would count it twice.
         let overlapping = (next.failed_acquisitions - previous.failed_acquisitions)
             .max(next.failed_adopted - previous.failed_adopted);
-        let failed = overlapping + next.failed_others - previous.failed_others;
+        let all_failed = overlapping + next.failed_others - previous.failed_others;
+        let failed = all_failed.saturating_sub(next.failed_short - previous.failed_short);
         if self.samples.len() == HISTORY_SAMPLES {
             self.samples.pop_front();
         }

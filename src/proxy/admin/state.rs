@@ -1,12 +1,10 @@
 //! `/state`: the JSON that the status page displays. It is not a stable interface.
 //!
-//! Its size is bounded whatever clients do: it lists only the first session locks and the longest queues, while the
-//! counters give the totals. Building it sends nothing to the primaries, and it contains no token.
+//! Its size is bounded whatever clients do, and building it sends nothing to the primaries.
 
 use std::time::Duration;
 
-use redlock_core::lock::{Moment, Token};
-use redlock_locks::coordinator::{BoundLockView, Coordinator, HeldBy, QueueSummary};
+use redlock_core::lock::Moment;
 use redlock_locks::primary::{LastError, PrimaryState};
 use redlock_locks::set::refill::RefillStatus;
 use redlock_locks::set::{DiskTrust, PrimarySnapshot};
@@ -14,17 +12,11 @@ use redlock_metrics::counters::Counters;
 use serde_json::{Value, json};
 
 use super::history::History;
-use crate::command::fingerprint;
-use crate::limits::{SHOWN_LOCKS, SHOWN_QUEUES};
-use crate::local::ServerView;
 use crate::local::figures::upstream_state;
-use crate::router::Patterns;
 use crate::session::Service;
-use crate::telemetry::text;
 
-/// Builds the JSON for `/state`. `why_not_ready` is the reason that `/ready` gives, if it fails. Only locks whose names
-/// are `visible` are listed.
-pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<&str>, visible: &Patterns) -> Value {
+/// Builds the JSON for `/state`. `why_not_ready` is the reason that `/ready` gives, if it fails.
+pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<&str>) -> Value {
     let view = service.server_view(service.clock.now());
     let snapshot = (view.primaries)();
     let obstacles: Value =
@@ -40,6 +32,8 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
         .map(|metric| (metric.name.to_owned(), Value::from(metric.value(view.counters))))
         .collect();
     json!({
+        "name": &*service.name,
+        "via": &*service.via,
         "version": env!("CARGO_PKG_VERSION"),
         "uptime_s": view.now.since(view.started).as_secs(),
         "upstream": upstream(service, history, view.now),
@@ -47,6 +41,8 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
         "draining": service.drain.has_begun(),
         "obstacles": obstacles,
         "ending": ending,
+        "pause_s": snapshot.pause.map(|pause| pause.as_secs() + 1),
+        "max_ttl_note": snapshot.max_ttl_excess.map(|excess| excess.to_string()),
         "voting": snapshot.voting,
         "quorum": snapshot.needed(),
         "primaries": snapshot.primaries.iter().map(|one| primary(one, history, view.now)).collect::<Value>(),
@@ -55,8 +51,6 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
         "counters": counters,
         "samples": history.samples(),
         "events": history.events(view.now),
-        "queues": queues(&view, &service.coordinator, visible),
-        "sessions": sessions(&view, &service.coordinator, visible),
     })
 }
 
@@ -99,50 +93,6 @@ fn primary(primary: &PrimarySnapshot, history: &History, now: Moment) -> Value {
         "queue": primary.queue,
         "missed_ms_ago": history.since_last_miss(&primary.address, now).map(millis),
     })
-}
-
-/// Returns a JSON array of the locks with the most waiting clients, each with its holder if that is known.
-fn queues(view: &ServerView<'_>, coordinator: &Coordinator, visible: &Patterns) -> Value {
-    let queue = |QueueSummary { resource, waiters, holder, client }: QueueSummary| {
-        let holder = holder.map(|holder| {
-            let (mode, record) = match &holder.by {
-                HeldBy::Record(record) => ("exclusive", Some(&record[..])),
-                HeldBy::Readers => ("shared", None),
-                HeldBy::Permits => ("permits", None),
-            };
-            json!({
-                "mode": mode,
-                "owner": record.and_then(Token::owner_in).map(text),
-                "fingerprint": record.map(fingerprint),
-                "client": client.map(|id| client_of(view, id)),
-                "age_ms": millis(view.now.since(holder.since)),
-                "age_is_exact": holder.is_exact,
-            })
-        });
-        json!({ "key": text(resource.as_bytes()), "waiters": waiters, "holder": holder })
-    };
-    let queues = coordinator.longest_queues(SHOWN_QUEUES).into_iter();
-    queues.filter(|it| visible.matches(it.resource.as_bytes())).map(queue).collect()
-}
-
-/// Returns a JSON array of up to `SHOWN_LOCKS` session locks.
-fn sessions(view: &ServerView<'_>, coordinator: &Coordinator, visible: &Patterns) -> Value {
-    let session = |lock: BoundLockView| {
-        json!({
-            "key": text(lock.resource.as_bytes()),
-            "owner": Token::owner_in(lock.token.as_bytes()).map(text),
-            "client": client_of(view, lock.client),
-            "valid_ms": millis(lock.until.since(view.now)),
-        })
-    };
-    let locks = coordinator.bound_locks(SHOWN_LOCKS).into_iter();
-    locks.filter(|it| visible.matches(it.resource.as_bytes())).map(session).collect()
-}
-
-/// Returns the address and name of the client with this ID, or null if it has disconnected.
-fn client_of(view: &ServerView<'_>, id: u64) -> Value {
-    let client = view.clients.find(id);
-    client.map(|client| json!({ "address": client.address(), "name": text(&client.details().name) })).into()
 }
 
 /// Converts a duration to whole milliseconds.

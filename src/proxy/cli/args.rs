@@ -151,14 +151,17 @@ pub(super) fn key_and_value(text: &str) -> Result<(String, String), String> {
 }
 
 /// Selects the proxies to connect to, with the same syntax in every subcommand.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct ProxiesArgs {
     /// Proxy addresses given as positional arguments.
-    #[arg(value_name = "ADDR", value_delimiter = ',', help = "The same as --via", conflicts_with = "via")]
+    #[arg(value_name = "ADDR", value_delimiter = ',', help = "The same as --via", conflicts_with_all = ["via", "config"])]
     pub addresses: Vec<String>,
     /// Proxy addresses given with `--via`.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', help = VIA_HELP)]
     pub via: Vec<String>,
+    /// Use the proxy on this host that runs with this configuration file, and its password
+    #[arg(long, value_name = "FILE", conflicts_with = "via")]
+    pub config: Option<PathBuf>,
 }
 
 impl ProxiesArgs {
@@ -246,6 +249,8 @@ pub enum PrimariesAction {
         #[arg(long)]
         yes: bool,
     },
+    /// Lower the `max_ttl_ms` that the primaries store to the proxy's setting, once all proxies have that
+    LowerMaxTtl(ProxiesArgs),
 }
 
 /// The subcommands of `adopt`.
@@ -281,9 +286,15 @@ pub struct SwitchArgs {
 /// The arguments of `redlock-proxy locks`.
 #[derive(Debug, Args)]
 pub struct LocksArgs {
+    /// List only the lock of this name
+    #[arg(value_name = "KEY")]
+    pub key: Option<OsString>,
     /// The proxies to connect to.
-    #[command(flatten)]
-    pub proxies: ProxiesArgs,
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', help = VIA_HELP)]
+    pub via: Vec<String>,
+    /// Use the proxy on this host that runs with this configuration file, and its password
+    #[arg(long, value_name = "FILE", conflicts_with = "via")]
+    pub config: Option<PathBuf>,
     /// Only locks whose names match.
     #[arg(long = "match", value_name = "PATTERN", default_value = "*", help = PATTERN_HELP)]
     pub pattern: OsString,

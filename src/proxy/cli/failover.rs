@@ -7,6 +7,8 @@ use redlock_net::resolve_ahead;
 use redlock_proxy_client::protocol::Rotation;
 use tokio::time::timeout;
 
+use super::args::ProxiesArgs;
+use super::own_proxy;
 use super::proxy::{Proxy, Status};
 use crate::config::Endpoint;
 use crate::limits::PING_TIMEOUT;
@@ -18,6 +20,12 @@ pub(super) struct Proxies {
 }
 
 impl Proxies {
+    /// Returns the proxies that the options of an operator's subcommand select.
+    pub(super) fn of(args: &ProxiesArgs) -> Result<Self, String> {
+        let Some(file) = &args.config else { return Self::parse(&args.named()) };
+        Ok(Self { endpoints: vec![own_proxy::endpoint(file)?], rotation: Rotation::new(1).ok_or("no proxy")? })
+    }
+
     /// Parses the addresses. The error names the invalid one.
     pub(super) fn parse(addresses: &[String]) -> Result<Self, String> {
         let endpoints = addresses.iter().map(|text| text.parse().map_err(|error| format!("{error}")));

@@ -6,16 +6,20 @@ use std::fmt::Write as _;
 use std::io::{
     IsTerminal, {self},
 };
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
+use redlock_locks::set::escaped;
 use redlock_resp::Answer;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::args::{BreakArgs, LocksArgs};
+use super::args::{BreakArgs, LocksArgs, ProxiesArgs};
 use super::failover::Proxies;
 use super::proxy::{Fields, Proxy, confirm, duration, name, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
+use crate::command::shown_name;
 use crate::limits::LISTED_LOCKS;
 
 /// Timeout for listing locks, of which there may be many.
@@ -27,14 +31,31 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 
 /// Prints the held locks, once or, with `--watch`, repeatedly.
 pub(super) fn list(args: &LocksArgs) -> Exit {
-    with_proxies(&args.proxies, async |proxies| {
+    let mut selected = ProxiesArgs { via: args.via.clone(), config: args.config.clone(), ..ProxiesArgs::default() };
+    let mut pattern = name(&args.pattern).to_vec();
+    let is_unselected = args.via.is_empty() && args.config.is_none();
+    match args.key.as_deref().map(|key| (key, key.to_str())) {
+        Some((_, Some(word))) if is_unselected && is_address(word) => {
+            selected.via = word.split(',').map(str::to_owned).collect()
+        }
+        Some((key, _)) => pattern = escaped(name(key)),
+        None => {}
+    }
+
+    with_proxies(&selected, async |proxies| {
         loop {
             let mut proxy = Proxy::connect(proxies.choose().await).await?;
-            let (pattern, count) = (name(&args.pattern), args.count.to_string());
-            let words = [&b"RLOCKS"[..], b"MATCH", pattern, b"COUNT", count.as_bytes(), b"DETAILS"];
+            let count = args.count.to_string();
+            let words = [&b"RLOCKS"[..], b"MATCH", &pattern, b"COUNT", count.as_bytes(), b"DETAILS"];
             let Answer::Array(locks) = proxy.ask(&words, LIST_TIMEOUT).await? else { return Err(not_a_proxy()) };
             let locks = locks.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
-            let shown = if args.json { as_json(&locks) } else { as_table(&locks, args.count) };
+            let shown = if args.json {
+                as_json(&locks)
+            } else if locks.is_empty() && pattern != b"*" {
+                format!("No held lock matches {}.\n", shown_name(&pattern))
+            } else {
+                as_table(&locks, args.count)
+            };
             let is_page = args.watch.is_some() && !args.json && io::stdout().is_terminal();
             print(&format!("{}{shown}", if is_page { CLEAR } else { "" }));
             match args.watch {
@@ -45,14 +66,20 @@ pub(super) fn list(args: &LocksArgs) -> Exit {
     })
 }
 
+/// Whether an argument names a proxy, as with the other subcommands. `host:4711` is more likely a lock.
+fn is_address(word: &str) -> bool {
+    let first = word.split(',').next().unwrap_or(word);
+    let has_scheme = ["redis://", "rediss://", "unix:", "localhost:"].iter().any(|scheme| first.starts_with(scheme));
+    has_scheme || first.parse::<SocketAddr>().is_ok() || first.ends_with(":6379")
+}
+
 fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     if locks.is_empty() {
         return "No lock is held.\n".to_owned();
     }
     let mut lines: Vec<[String; 8]> = locks.iter().map(|lock| line(*lock)).collect();
     lines.sort_unstable();
-    let mut text =
-        table(["LOCK", "OWNER", "ENDS IN", "WAITING", "CLIENT", "HOLDER", "HELD FOR", "ALL WAITING"], &lines);
+    let mut text = table(["LOCK", "MODE", "HOLDER", "CLIENT", "HELD FOR", "ENDS IN", "WAITING", "NEXT"], &lines);
     let count = lines.len();
     let noun = if count == 1 { "lock" } else { "locks" };
     let more = if locks.iter().any(|lock| lock.number("incomplete").is_some()) {
@@ -70,15 +97,19 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
 fn line(lock: Fields<'_>) -> [String; 8] {
     let or_none = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     [
-        lock.text("key"),
-        or_none(lock.text("owner")),
-        lock.number("ttl").map_or("never".to_owned(), duration),
-        lock.number("waiters").unwrap_or(0).to_string(),
+        lock.bytes("key").map(|key| shown_name(key)).unwrap_or_default(),
+        lock.text("mode"),
+        lock.bytes("owner").map_or_else(|| lock.text("holder"), |owner| shown_name(owner)),
         or_none(lock.text("client")),
-        lock.text("holder"),
         or_none(lock.number("age").map(duration).unwrap_or_default()),
-        or_none(lock.number("all_waiters").map(|count| count.to_string()).unwrap_or_default()),
+        lock.number("ttl").map_or("never".to_owned(), duration),
+        lock.number("all_waiters").unwrap_or(0).to_string(),
+        or_none(first_waiters(lock).map(|waiter| shown_name(waiter)).collect::<Vec<_>>().join(", ")),
     ]
+}
+
+fn first_waiters(lock: Fields<'_>) -> impl Iterator<Item = &Bytes> {
+    lock.list("first_waiters").iter().filter_map(|name| if let Answer::Bulk(name) = name { Some(name) } else { None })
 }
 
 /// Formats the locks as a single line of JSON, so that a program can read `--watch` output line by line.
@@ -95,6 +126,7 @@ fn as_json(locks: &[Fields<'_>]) -> String {
             "age_ms": lock.number("age"),
             "waiters": lock.number("waiters"),
             "all_waiters": lock.number("all_waiters"),
+            "first_waiters": first_waiters(*lock).map(|name| String::from_utf8_lossy(name)).collect::<Value>(),
         });
         if lock.number("incomplete").is_some() {
             fields["incomplete"] = true.into();

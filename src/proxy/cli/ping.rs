@@ -24,7 +24,7 @@ use crate::limits::{LINE_BYTES, PING_TIMEOUT, PRIMARY_REPLY_BYTES};
 /// Runs `redlock-proxy ping`, a health check: prints `PONG`, or the error that the proxy replied with. Succeeds if any
 /// of the given proxies is healthy.
 pub(super) fn run(args: &PingArgs) -> Exit {
-    let mut proxies = match Proxies::parse(&args.proxies.named()) {
+    let mut proxies = match Proxies::of(&args.proxies) {
         Ok(proxies) if proxies.all().iter().all(|proxy| proxy.database == 0) => proxies,
         Ok(_) => {
             log("ping takes no database; write the address without its path");

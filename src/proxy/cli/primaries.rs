@@ -25,7 +25,7 @@ use tokio::time::sleep;
 
 use super::args::{ACCEPTABLE, PrimariesAction, PrimariesArgs};
 use super::failover::Proxies;
-use super::proxy::{Proxy, not_a_proxy, printable, table, with_proxies};
+use super::proxy::{Fields, Proxy, duration, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
 use crate::config::{Address, Endpoint};
 use crate::limits::{PING_TIMEOUT, REHEARSAL_TIMEOUT};
@@ -53,6 +53,9 @@ pub(super) fn run(args: &PrimariesArgs) -> Exit {
         Some(PrimariesAction::Begin { proxies, now, yes }) => {
             let words: &[&str] = if *now { &["BEGIN", "NOW"] } else { &["BEGIN"] };
             with_proxies(proxies, async |proxies| begin(proxies.choose().await, words, *yes).await)
+        }
+        Some(PrimariesAction::LowerMaxTtl(proxies)) => {
+            with_proxies(proxies, async |proxies| lower_max_ttl(proxies.choose().await).await)
         }
         None => match accepted_causes(args) {
             Ok(accepted) => with_proxies(&args.proxies, async |proxies| Ok(watch(args, &accepted, proxies).await)),
@@ -118,6 +121,12 @@ fn report(address: &Address, found: io::Result<Set>, accepted: &[String], is_hea
             print(&format!("{address}: {note}.\n"));
         }
     }
+    if let Some(pause_ms) = set.pause_ms {
+        print(&format!("If a majority loses its data, locks pause for {}.\n", duration(pause_ms)));
+    }
+    if !set.max_ttl_note.is_empty() {
+        print(&format!("Note that {}.\n", set.max_ttl_note));
+    }
     if set.is_new {
         print(&format!("A new set waits, as expected. If no lock is held, end the wait with `{BEGIN_NOW}`.\n"));
     }
@@ -154,6 +163,7 @@ struct ListedPrimary {
     state: String,
     /// The remaining quarantine, or zero if there is none or it is unknown.
     quarantine: Duration,
+    round_trip: Duration,
     why: String,
     /// The refill's progress, as text. Empty if none is running.
     refill: String,
@@ -168,6 +178,10 @@ struct Set {
     quorum: usize,
     /// Whether the set waits because it is new.
     is_new: bool,
+    /// For how long a majority's data loss would pause locks.
+    pause_ms: Option<u64>,
+    /// Empty unless the primaries store a higher `max_ttl_ms` than the proxy has.
+    max_ttl_note: String,
     obstacles: Vec<Obstacle>,
 }
 
@@ -177,31 +191,18 @@ impl ListedPrimary {
     }
 
     /// Parses one entry of the `RPRIMARIES` reply.
-    fn of(fields: &Answer) -> Option<Self> {
-        let Answer::Array(fields) = fields else { return None };
-        let field = |name: &[u8]| {
-            let mut pairs = fields.chunks_exact(2);
-            pairs.find_map(|pair| matches!(&pair[0], Answer::Bulk(key) if key.as_ref() == name).then_some(&pair[1]))
-        };
-        let text = |name| match field(name) {
-            // Strip control characters, because the text is printed to a terminal.
-            Some(Answer::Bulk(text)) => String::from_utf8_lossy(text).chars().filter(|c| !c.is_control()).collect(),
-            _ => String::new(),
-        };
-        let quarantine = match field(b"quarantine_ms") {
-            Some(Answer::Integer(millis)) => Duration::from_millis(millis.unsigned_abs()),
-            _ => Duration::ZERO,
-        };
-        let (address, state) = (text(b"address"), text(b"state"));
-        let why = if state == "up" { String::new() } else { text(b"last_error") };
+    fn of(fields: Fields<'_>) -> Option<Self> {
+        let (address, state) = (fields.text("address"), fields.text("state"));
+        let why = if state == "up" { String::new() } else { fields.text("last_error") };
         (!address.is_empty() && !state.is_empty()).then_some(Self {
-            current_address: Some(text(b"current_address")).filter(|current| *current != address).unwrap_or_default(),
+            current_address: Some(fields.text("current_address")).filter(|it| *it != address).unwrap_or_default(),
             address,
             state,
-            quarantine,
+            quarantine: Duration::from_millis(fields.number("quarantine_ms").unwrap_or(0)),
+            round_trip: Duration::from_micros(fields.number("rtt_us").unwrap_or(0)),
             why,
-            refill: text(b"refill"),
-            notes: [text(b"disk"), text(b"warning")].into_iter().filter(|note| !note.is_empty()).collect(),
+            refill: fields.text("refill"),
+            notes: ["disk", "warning"].map(|name| fields.text(name)).into_iter().filter(|it| !it.is_empty()).collect(),
         })
     }
 }
@@ -218,9 +219,11 @@ impl Set {
 /// Formats the primaries as a text table, with one row for each.
 impl fmt::Display for Set {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let head = ["PRIMARY", "STATE", "VOTES", "IN", "WHY NOT"];
+        let head = ["PRIMARY", "STATE", "VOTES", "ROUND TRIP", "IN", "WHY NOT"];
         let lines = self.primaries.iter().map(|primary| {
             let votes = if primary.votes() { "yes" } else { "no" };
+            let millis = primary.round_trip.as_secs_f64() * 1_000.0;
+            let round_trip = if primary.votes() { format!("{millis:.1} ms") } else { "-".to_owned() };
             let left = primary.quarantine.as_millis().div_ceil(1_000);
             let at_most = if primary.refill.is_empty() { "" } else { "<= " };
             let left = if left > 0 { format!("{at_most}{left} s") } else { "-".to_owned() };
@@ -231,6 +234,7 @@ impl fmt::Display for Set {
                 format!("{}{at}{}", primary.address, primary.current_address),
                 primary.state.clone(),
                 votes.to_owned(),
+                round_trip,
                 left,
                 why,
             ]
@@ -249,10 +253,13 @@ async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
 
     let Answer::Array(primaries) = proxy.ask(&[b"RPRIMARIES"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
     let Answer::Bulk(info) = proxy.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
-    let primaries: Vec<_> = primaries.iter().map(ListedPrimary::of).collect::<Option<_>>().ok_or_else(not_a_proxy)?;
+    let maps = primaries.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
+    let pause_ms = maps.first().and_then(|first| first.number("pause_ms"));
+    let max_ttl_note = maps.first().map(|first| first.text("max_ttl_note")).unwrap_or_default();
+    let primaries: Vec<_> = maps.into_iter().map(ListedPrimary::of).collect::<Option<_>>().ok_or_else(not_a_proxy)?;
     let quorum = info_field(&info, "quorum").and_then(|quorum| quorum.parse().ok()).ok_or_else(not_a_proxy)?;
     let is_new = info_field(&info, "set_wait") == Some("new_set");
-    Ok(Set { primaries, quorum, is_new, obstacles })
+    Ok(Set { primaries, quorum, is_new, pause_ms, max_ttl_note, obstacles })
 }
 
 fn obstacle(answer: &Answer) -> io::Result<Obstacle> {
@@ -314,6 +321,17 @@ async fn begin(proxy: &Endpoint, words: &[&str], is_confirmed: bool) -> io::Resu
         [state, sentence, _] = step(&mut Proxy::connect(proxy).await?, &confirmed).await?;
     }
     if state != "begun" && state != "done" {
+        log(sentence);
+        return Ok(Exit::NotYet);
+    }
+    print(&format!("{sentence}\n"));
+    Ok(Exit::Done)
+}
+
+/// Runs `primaries lower-max-ttl`. Exits with 0 once the proxies will finish the lowering by themselves.
+async fn lower_max_ttl(proxy: &Endpoint) -> io::Result<Exit> {
+    let [state, sentence, _] = step(&mut Proxy::connect(proxy).await?, &["LOWER"]).await?;
+    if state == "blocked" {
         log(sentence);
         return Ok(Exit::NotYet);
     }

@@ -30,7 +30,7 @@ pub(super) struct Proxy(Conversation);
 
 /// Runs `action` with the proxies that the user has named, and prints any error.
 pub(super) fn with_proxies(args: &ProxiesArgs, action: impl AsyncFnOnce(&mut Proxies) -> io::Result<Exit>) -> Exit {
-    let mut proxies = match Proxies::parse(&args.named()) {
+    let mut proxies = match Proxies::of(args) {
         Ok(proxies) => proxies,
         Err(error) => {
             log(error);

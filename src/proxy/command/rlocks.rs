@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use redlock_core::lock::{LockMode, Resource, Token, fingerprint};
+use redlock_net::files::affects_layout;
 use redlock_resp::Reply;
 
 use super::rinspect::{incomplete, millis, mode_word, number, text, word};
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, CommandLimits, glob, integer};
-use crate::limits::{LISTED_LOCKS, LISTED_LOCKS_DEFAULT};
+use crate::limits::{LISTED_LOCKS, LISTED_LOCKS_DEFAULT, NAMED_WAITERS};
 
 /// `RLOCKS [MATCH pattern] [COUNT n] [OWNER pattern] [DETAILS]`
 ///
@@ -40,21 +41,25 @@ pub struct HeldLock {
     pub session: Option<String>,
     /// The number of this proxy's clients that are waiting for the lock.
     pub waiters: usize,
-    /// With `DETAILS`, the number of waiters at all proxies, as far as their notices show.
-    pub all_waiters: Option<usize>,
     /// Whether the list may lack locks, because the set may have lost data.
     pub is_incomplete: bool,
     /// The fields that `DETAILS` adds.
     pub details: Option<GrantDetails>,
 }
 
-/// What this proxy knows about the grant of a listed lock.
+/// What the proxies know about a listed lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantDetails {
+    /// The ID by which other proxies are asked for the grant.
+    pub grant: u64,
     /// How long ago the lock was granted.
     pub age: Option<Duration>,
     /// The address and name of the holder's client.
     pub client: Option<String>,
+    /// The number of waiters at all proxies, as far as their notices show.
+    pub all_waiters: usize,
+    /// The owners or clients of the first few of them.
+    pub first_waiters: Vec<String>,
 }
 
 impl Rlocks {
@@ -99,7 +104,11 @@ impl Rlocks {
 impl HeldLock {
     /// Returns approximately how many bytes this lock adds to the `RLOCKS` reply.
     pub fn reply_bytes(&self) -> usize {
-        let details = self.details.as_ref().map_or(0, |details| 80 + details.client.as_ref().map_or(0, String::len));
+        let details = self.details.as_ref().map_or(0, |details| {
+            // Other proxies have yet to name the client and the waiters.
+            let names = 1 + details.all_waiters.min(NAMED_WAITERS);
+            150 + details.client.as_ref().map_or(0, String::len) + 100 * names
+        });
         200 + details + self.resource.as_bytes().len() + self.token.len() + self.session.as_ref().map_or(0, String::len)
     }
 
@@ -114,14 +123,34 @@ impl HeldLock {
             (word("session"), self.session.map_or(Reply::Null, text)),
             (word("waiters"), number(self.waiters)),
         ];
-        if let Some(GrantDetails { age, client }) = self.details {
+        if let Some(GrantDetails { age, client, .. }) = &self.details {
             fields.push((word("age"), age.map_or(Reply::Null, millis)));
-            fields.push((word("client"), client.map_or(Reply::Null, text)));
+            fields.push((word("client"), client.clone().map_or(Reply::Null, text)));
         }
         fields.extend(incomplete(self.is_incomplete));
-        fields.extend(self.all_waiters.map(|count| (word("all_waiters"), number(count))));
+        if let Some(GrantDetails { all_waiters, first_waiters, .. }) = self.details {
+            fields.push((word("all_waiters"), number(all_waiters)));
+            fields.push((word("first_waiters"), Reply::Array(first_waiters.into_iter().map(text).collect())));
+        }
         Reply::Map(fields)
     }
+}
+
+/// Returns a name for people to read, such that different names look different. One that is empty or has a space is quoted.
+pub fn shown_name(name: &[u8]) -> String {
+    let is_hidden = |c: char| c.is_control() || affects_layout(c) || (c.is_whitespace() && c != ' ');
+    let mut shown = String::new();
+    for chunk in name.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if is_hidden(c) || c == '\\' || c == '"' {
+                shown.extend(c.escape_default());
+            } else {
+                shown.push(c);
+            }
+        }
+        shown.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    if shown.is_empty() || shown.contains(' ') { format!("\"{shown}\"") } else { shown }
 }
 
 /// The command table entry for RLOCKS.

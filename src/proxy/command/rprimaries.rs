@@ -1,5 +1,5 @@
-//! `RPRIMARIES [CHECK | APPLY [WITHOUT primary ...] | BEGIN [NOW] [confirmation]]`: show the primaries, rehearse a
-//! restart, change the members of the set, or start the set.
+//! `RPRIMARIES [CHECK | APPLY [WITHOUT primary ...] | BEGIN [NOW] [confirmation] | LOWER]`: show the primaries, rehearse a
+//! restart, change the members of the set, start the set, or lower its `max_ttl_ms`.
 
 use bytes::Bytes;
 use redlock_resp::Reply;
@@ -28,6 +28,8 @@ pub enum MembersChange {
     /// Makes a set grant locks without waiting for lost locks to expire, on the operator's word that no lock is held.
     /// It is planned and confirmed like `Begin`.
     BeginNow { confirmation: Option<String> },
+    /// Lowers the stored `max_ttl_ms` to this proxy's setting.
+    Lower,
 }
 
 impl ApplyPrimaries {
@@ -55,6 +57,8 @@ impl LockCommand {
                 without.extend(std::iter::from_fn(|| arguments.option()).take(PRIMARIES - 1).map(text));
             }
             Some(MembersChange::Apply { without })
+        } else if arguments.next_is(b"LOWER") {
+            Some(MembersChange::Lower)
         } else if !arguments.next_is(b"BEGIN") {
             None
         } else if arguments.next_is(b"NOW") {
@@ -85,6 +89,7 @@ pub(super) static RPRIMARIES: Entry = Entry {
         "order",
         &[
             Argument::pure_token("check", "CHECK"),
+            Argument::pure_token("lower", "LOWER"),
             Argument::block(
                 "apply",
                 &[

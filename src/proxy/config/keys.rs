@@ -312,7 +312,7 @@ keys! {
         "How long an attempt waits for a primary's reply. Capped at the lock's ttl, and at 5 s.";
     SILENCE_TIMEOUT_MS: Integer = "silence_timeout_ms", "milliseconds",
         Integer::within(limits::SILENCE_TIMEOUT_MS, limits::SILENCE_TIMEOUT_MS_DEFAULT),
-        "A primary that has answered nothing for this long counts as down. Must be greater than node_timeout_ms.";
+        "A primary that has answered nothing for this long counts as down. Must be greater than node_timeout_ms; from 1000 on, the default is twice that.";
     CONNECT_TIMEOUT_MS: Integer = "connect_timeout_ms", "milliseconds",
         Integer::within(limits::CONNECT_TIMEOUT_MS, limits::CONNECT_TIMEOUT_MS_DEFAULT),
         "Timeout for connecting to a primary. After a timeout, the next attempt also allows for the measured latency.";

@@ -7,11 +7,11 @@
 use std::fmt::{Display, Write};
 
 use bytes::Bytes;
-use redlock_core::members::SetWait;
 use redlock_locks::set::PrimarySnapshot;
 use redlock_metrics::counters::Counters;
 use redlock_resp::Reply;
 
+use super::Snapshot;
 use super::figures::{DESCRIPTOR_LIMIT, PRIMARY_STATS, STATS, Stat, Value};
 use super::{PROXY_VERSION, REDIS_VERSION, ServerView, bulk};
 use crate::command::glob;
@@ -149,10 +149,10 @@ pub(super) fn config_get(patterns: &[Bytes], view: &ServerView<'_>) -> Reply {
 /// `RPRIMARIES`: returns this proxy's view of the primaries, one map for each, in configuration order.
 pub fn primaries(view: &ServerView<'_>) -> Reply {
     let snapshot = (view.primaries)();
-    Reply::Array(snapshot.primaries.iter().map(|primary| described(primary, snapshot.wait, view)).collect())
+    Reply::Array(snapshot.primaries.iter().map(|primary| described(primary, &snapshot, view)).collect())
 }
 
-fn described(primary: &PrimarySnapshot, wait: Option<SetWait>, view: &ServerView<'_>) -> Reply {
+fn described(primary: &PrimarySnapshot, snapshot: &Snapshot, view: &ServerView<'_>) -> Reply {
     let text = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
     let integer = |number: u128| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
     let known = |known: &Option<String>| known.as_deref().map_or(Reply::Null, text);
@@ -169,7 +169,8 @@ fn described(primary: &PrimarySnapshot, wait: Option<SetWait>, view: &ServerView
         (
             bulk("refill"),
             known(
-                &wait
+                &snapshot
+                    .wait
                     .filter(|_| primary.is_in_grace)
                     .map(|wait| wait.to_string())
                     .or_else(|| primary.refill.as_ref().map(ToString::to_string)),
@@ -179,7 +180,9 @@ fn described(primary: &PrimarySnapshot, wait: Option<SetWait>, view: &ServerView
         (bulk("slot"), primary.slot.map_or(Reply::Null, |slot| integer(slot.into()))),
         (bulk("shard"), primary.slot_owner.as_ref().map_or(Reply::Null, |owner| integer(owner.shard as u128))),
         (bulk("node"), primary.slot_owner.as_ref().map_or(Reply::Null, |owner| text(&owner.node))),
+        (bulk("pause_ms"), snapshot.pause.map_or(Reply::Null, |pause| integer(pause.as_millis()))),
     ];
+    fields.extend(snapshot.max_ttl_excess.map(|excess| (bulk("max_ttl_note"), text(&excess.to_string()))));
     fields.extend(primary.disk.as_ref().map(|disk| (bulk("disk"), text(&disk.to_string()))));
     fields.extend(primary.may_block.then(|| (bulk("warning"), bulk(MAY_BLOCK))));
     Reply::Map(fields)

@@ -129,6 +129,8 @@ fn snapshot() -> Snapshot {
         votes: Default::default(),
     };
     Snapshot {
+        pause: None,
+        max_ttl_excess: None,
         primaries: vec![
             primary("127.0.0.1:7001", PrimaryState::Up, 85, 12_345, 1),
             primary("[::1]:7002", PrimaryState::Duplicate, 0, 0, 0),

@@ -204,6 +204,8 @@ pub(crate) struct UpstreamRelay {
     /// The future of a `CLIENT UNBLOCK` that is in flight to end this client's blocking command during shutdown.
     /// Resolves to whether the upstream accepted it.
     unblocking: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
+    /// Whether the proxy has begun to end a blocking command of this client.
+    is_cut_short: bool,
     last_barrier: LastBarrier,
     mark: WaitMark,
     /// The filter that hides the proxy's own commands from the output of `MONITOR`. It is created when the client sends
@@ -250,6 +252,7 @@ impl UpstreamRelay {
             is_overdue: false,
             keep_alive: None,
             unblocking: None,
+            is_cut_short: false,
             last_barrier: LastBarrier::NotNeeded,
             mark: WaitMark::Unneeded,
             monitor_filter: None,

@@ -56,10 +56,11 @@ impl Rights {
             LockCommand::Rlocks(_) | LockCommand::Adoption(_) | LockCommand::Switch(_) if self.inspect.is_empty() => {
                 Err(Denied::Command("rlocks"))
             }
-            LockCommand::ApplyPrimaries(command) if !self.admin => {
-                let is_apply = matches!(*command.order, MembersChange::Apply { .. });
-                Err(Denied::Command(if is_apply { "rprimaries|apply" } else { "rprimaries|begin" }))
-            }
+            LockCommand::ApplyPrimaries(command) if !self.admin => Err(Denied::Command(match *command.order {
+                MembersChange::Apply { .. } => "rprimaries|apply",
+                MembersChange::Begin { .. } | MembersChange::BeginNow { .. } => "rprimaries|begin",
+                MembersChange::Lower => "rprimaries|lower",
+            })),
             // RLOCKS filters its reply by the `inspect` patterns.
             LockCommand::Rlocks(_)
             | LockCommand::Adoption(_)

@@ -99,7 +99,8 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
 /// even if replies are pending. The connection's idle timer is not reset on every request: when it fires, the session
 /// checks the time of the last activity and sleeps for the remainder.
 ///
-/// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET`. A client with a
+/// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET`. So is a blocked
+/// one. A client with a
 /// session lock or a transaction is closed when it is idle, or near the end of the drain. So no client is cut off in the
 /// middle of a reply.
 ///
@@ -175,7 +176,7 @@ impl Idle {
     pub(super) fn check(&mut self, activity: Activity) -> Option<Expiry> {
         let limit = self.limit?;
         let now = Instant::now();
-        if self.drain_deadline_at.is_some_and(|deadline| deadline <= now) {
+        if activity == Activity::Blocked || self.drain_deadline_at.is_some_and(|deadline| deadline <= now) {
             self.due = None;
             return Some(Expiry::Drain);
         }
@@ -200,11 +201,13 @@ pub(super) enum Activity {
     Quiet,
     /// A drain has begun, and the client has nothing to finish.
     Drained,
+    /// A drain has begun, and the client is in a command such as `BLPOP`, which may never end by itself.
+    Blocked,
 }
 
 /// Why a connection is to be closed.
 pub(super) enum Expiry {
-    /// The grace period is nearly over.
+    /// The drain waits no longer.
     Drain,
     Idle,
 }

@@ -4,7 +4,8 @@
 //! Each function takes the client's `user`, which is `None` if no `users` are configured. The session has already
 //! checked that this user may run the command.
 
-pub(super) mod listing;
+mod details;
+pub(crate) mod listing;
 mod objections;
 
 use std::borrow::Cow;
@@ -16,6 +17,7 @@ use redlock_locks::set::Applied;
 use redlock_locks::set::health::{Cause, Obstacle};
 use redlock_resp::Reply;
 
+pub(super) use self::details::Details;
 pub(super) use self::objections::Objections;
 use super::Service;
 use crate::adoption::guard;
@@ -76,6 +78,7 @@ pub(super) async fn apply_primaries(
     };
     let (verb, applied) = match &*command.order {
         MembersChange::Apply { without } => ("APPLY", Box::pin(primaries.apply(without)).await),
+        MembersChange::Lower => ("LOWER", Box::pin(primaries.lower_max_ttl()).await),
         MembersChange::Begin { confirmation } => ("BEGIN", primaries.begin(confirmation.as_deref())),
         MembersChange::BeginNow { confirmation } => {
             ("BEGIN NOW", Box::pin(primaries.begin_now(confirmation.as_deref())).await)
@@ -92,7 +95,10 @@ pub(super) async fn apply_primaries(
 
     let client = &command.client;
     let user = user.map(|user| &*user.name);
-    if matches!(applied, Applied::Changed { .. } | Applied::Raising(_) | Applied::Begun(..) | Applied::BegunNow) {
+    if matches!(
+        applied,
+        Applied::Changed { .. } | Applied::Raising(_) | Applied::Lowering(_) | Applied::Begun(..) | Applied::BegunNow
+    ) {
         tracing::warn!(user, client, "RPRIMARIES {verb}: {sentence}");
     } else if user.is_some() {
         tracing::info!(user, client, state = applied.state(), "RPRIMARIES {verb}");

@@ -1,11 +1,12 @@
 //! The state that all sessions share: the coordinator, the limits and the counters.
 
+use std::net::IpAddr;
 use std::slice;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use redlock_core::lock::Moment;
+use redlock_core::lock::{Moment, Resource};
 use redlock_locks::clock::Clock;
 use redlock_locks::coordinator::{Coordinator, Grant};
 use redlock_locks::primary::MaxTtl;
@@ -16,12 +17,12 @@ use redlock_net::Peer;
 use tokio::sync::{Semaphore, watch};
 
 use super::accept::ConnectionPermits;
-use super::operators::Objections;
+use super::operators::{Details, Objections};
 use crate::adoption::Adoption;
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::command::{CommandError, LockCommand};
-use crate::config::{Config, CurrentLimits, Limits, Tcp, Users};
+use crate::config::{Address, Config, CurrentLimits, Limits, Tcp, Users};
 use crate::drain::Drain;
 use crate::limits::{DRAIN_CLOSING, DRAIN_IDLE_FRACTION, UNUSUAL_TTL_MS};
 use crate::local::{ServerView, Snapshot};
@@ -64,6 +65,11 @@ pub struct Service {
     pub(super) log_once: Arc<LogOnce>,
     pub(crate) adoption: Arc<Adoption>,
     pub(crate) objections: Arc<Objections>,
+    pub(crate) details: Arc<Details>,
+    /// The host's name and the first TCP port, by which people tell proxies apart.
+    pub(crate) name: Arc<str>,
+    /// The value of `--via` that leads to this proxy.
+    pub(crate) via: Arc<str>,
     /// The users of the current configuration. Unlike other settings, they also change for open connections.
     pub(super) users: watch::Sender<Arc<Users>>,
     server_info: ServerInfo,
@@ -102,14 +108,19 @@ impl Service {
     ) -> Arc<Self> {
         let upstreams = Upstreams::new(config, &counters).map(Arc::new);
         let drain_idle_timeout = config.shutdown_grace / DRAIN_IDLE_FRACTION;
-        let name = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), server_info.tcp_port);
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let name = format!("{host}:{}", server_info.tcp_port);
+        let clients = Clients::new();
         Arc::new(Self {
             adoption: Adoption::new(config, &coordinator, &counters, &max_ttl, upstreams.clone(), name.clone()),
+            name: name.as_str().into(),
+            via: via(config, &host, server_info.tcp_port).into(),
             objections: Objections::new(&coordinator, name),
+            details: Details::new(&coordinator, &clients),
             clock: coordinator.clock(),
             coordinator,
             counters,
-            clients: Clients::new(),
+            clients,
             connection_permits: Arc::new(ConnectionPermits::new(server_info.max_clients)),
             latency: Arc::new(Latency::new()),
             certificates: Certificates::new(config),
@@ -236,6 +247,17 @@ impl Service {
     }
 }
 
+/// Returns the address of the first TCP listener, which has got `port`, or else that of a Unix socket.
+fn via(config: &Config, own_host: &str, port: u16) -> String {
+    let tcp = config.listen.iter().find_map(|listen| {
+        let Address::Tcp { host, .. } = &listen.address else { return None };
+        let is_wildcard = host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+        let address = Address::Tcp { host: if is_wildcard { own_host } else { host }.to_owned(), port };
+        Some(format!("{}{address}", if listen.tls.is_some() { "rediss://" } else { "" }))
+    });
+    tcp.or_else(|| Some(config.listen.first()?.address.to_string())).unwrap_or_default()
+}
+
 /// Tracks which warnings about clients' requests have been logged since the proxy started.
 ///
 /// They concern requests that are served as sent but are probably unintended. Each kind is logged once, because an
@@ -244,6 +266,7 @@ impl Service {
 pub(super) struct LogOnce {
     short_ttl: AtomicBool,
     empty_name: AtomicBool,
+    blocked_release: AtomicBool,
     /// When a client's TLS failure was last logged.
     tls: Mutex<Option<Instant>>,
     /// When a client was last logged as rejected at the connection limit.
@@ -312,6 +335,19 @@ impl Service {
 }
 
 impl LogOnce {
+    /// Warns that the release of `resource` has arrived behind a `WAIT` for it.
+    #[cold]
+    pub(super) fn blocked_release(&self, resource: &Resource, client: &Client) {
+        if !self.blocked_release.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                key = text(resource.as_bytes()),
+                client = client.named(),
+                "a WAIT holds back the release of its own lock, and every other command of its connection: give each waiter a \
+                 connection of its own, or use a client package; this is logged once"
+            );
+        }
+    }
+
     /// Warns about an acquisition that is probably a mistake: a very short ttl or an empty lock name.
     pub(super) fn note(&self, command: &LockCommand, client: &Client) {
         let (ttl, resources) = match command {

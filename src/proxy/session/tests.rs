@@ -266,7 +266,7 @@ async fn lock_whose_reply_is_delayed_past_its_ttl_is_withdrawn() {
     proxy.primaries.answer();
     client.expect_grant().await;
     let reasons = [0, 1, 2].map(|index| format!("primary-{index}:6379 answered too late")).join("; ");
-    client.expect(&format!("-NOQUORUM 3 of 3 primaries answered, 2 needed in time: {reasons}\r\n$-1\r\n")).await;
+    client.expect(&format!("-NOQUORUM 3 of 3 primaries voted, 2 needed in time: {reasons}\r\n$-1\r\n")).await;
     proxy.primaries.wait_for("withdraw quick").await;
     assert!(proxy.primaries.records("quick").is_empty());
     assert_eq!(proxy.service.counters.rlock_too_late.value(), 1);

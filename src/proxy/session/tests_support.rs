@@ -315,6 +315,8 @@ impl Proxy {
         };
         let quorum = config.quorum;
         let snapshot = move || Snapshot {
+            pause: None,
+            max_ttl_excess: None,
             primaries: Vec::new(),
             voting: 3,
             quorum,

@@ -68,6 +68,7 @@ impl World {
             Event::Throttle(rate) => self.service_time = 1_000_000 / rate,
             Event::Failover(members, old) => self.locate(members).iter().for_each(|master| self.fail_over(master, old)),
             Event::RaiseMaxTtl(by) => operator::raise_max_ttl(self, by),
+            Event::LowerMaxTtl(proxies, to) => operator::lower_max_ttl(self, proxies, to),
             Event::ChangeMembers(members, proxies) => operator::change_members(self, members, proxies),
             Event::Begin(proxies) => operator::begin(self, proxies),
             Event::Break(lock) => operator::break_lock(self, lock),

@@ -62,6 +62,20 @@ pub(super) fn raise_max_ttl(world: &mut World, by: Ms) {
     }
 }
 
+pub(super) fn lower_max_ttl(world: &mut World, proxies: Hosts, to: Ms) {
+    world.lowered_max_ttl = Some(to);
+    let mut reloaded = all(world, |process| proxies.has(process.host));
+    for (_, primaries) in &reloaded {
+        primaries.set_max_ttl(Ttl::clamped(to), true);
+    }
+
+    let Some((proxy, primaries)) = reloaded.pop() else { return };
+    tokio::spawn(async move {
+        let outcome = proxy.run(primaries.lower_max_ttl()).await;
+        note(None, || format!("lower-max-ttl: {outcome:?}"));
+    });
+}
+
 fn reload(world: &World, process: usize) -> Option<()> {
     let (process, max_ttl) = (&world.processes[process], Ttl::clamped(world.max_ttl));
     process.connect()?.coordinator.allow_ttl(max_ttl);

@@ -418,7 +418,7 @@ impl World {
             quarantine: if canary == Some(Canary::QuarantineOff) { Quarantine::Off } else { settings.quarantine },
             trust_disk: settings.trust_disk && canary != Some(Canary::DiskNotTrusted),
             reclaim: settings.reclaim && canary != Some(Canary::NoGrace),
-            max_ttl: Ttl::clamped(self.max_ttl),
+            max_ttl: Ttl::clamped(self.lowered_max_ttl.unwrap_or(self.max_ttl)),
             is_max_ttl_explicit: self.max_ttl != limits::MAX_TTL_MS_DEFAULT,
             members_memory: Duration::from_millis(self.setup.members_memory),
             node_timeout: Duration::from_millis(settings.node_timeout),

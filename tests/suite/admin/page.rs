@@ -1,35 +1,107 @@
-//! What the status page displays, according to its own script, in health and in trouble.
+//! What the status page displays in a real browser, in health and in trouble.
 
-use serde_json::Value as Json;
-use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually, run_program, shared, unique_key};
+use std::process::Stdio;
+
+use support::{Fleet, Kind, Proxy, Sentinel, Server, ServerOptions, Value, eventually, unique_key};
+use tokio::process::{Child, Command};
 
 use super::start_with_admin;
-use crate::common::{PROXY, SESSION_TTL, admin_address, bind, get_until, granted, patient, start, take};
+use crate::common::{Browser, PROXY, SESSION_TTL, admin_address, granted, patient, start};
 
-/// The text of each of the page's elements, by its ID.
-struct Rendered(Json);
-
-impl Rendered {
-    async fn at(address: &str) -> Self {
-        let output = run_program("node", &["tests/suite/admin/render.js", address], &[]).await;
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Self(serde_json::from_slice(&output.stdout).expect("JSON"))
-    }
-
-    #[track_caller]
-    fn assert_shows(&self, id: &str, text: &str) {
-        assert!(self.0[id].as_str().is_some_and(|shown| shown.contains(text)), "no {text:?} in {id}: {:#}", self.0);
-    }
+/// Starts a job for the lock `backup`, which runs until its input is closed.
+fn job(owner: &str, proxy: &Proxy) -> Child {
+    let mut run = Command::new(PROXY);
+    run.args(["run", "--wait", "5m", "--owner", owner, "--via", &proxy.address(), "backup", "cat"]);
+    run.stdin(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts")
 }
 
-/// Waits until `/state` satisfies `is_right`, and returns it.
-async fn state_until(address: &str, is_right: impl Fn(&Json) -> bool) -> Json {
-    let parse = |body: &str| serde_json::from_str::<Json>(body).expect("JSON");
-    parse(&get_until(address, "/state", |page| is_right(&parse(&page.body))).await.body)
+#[tokio::test]
+async fn both_proxies_show_a_handover_between_them() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let (first, second) = (start_with_admin(&fleet).await, start_with_admin(&fleet).await);
+    let mut pages = [Browser::open(&first.1).await, Browser::open(&second.1).await];
+    pages[0].shows("locks-note", &["No lock is held."]).await;
+    pages[0].shows("name", &[&format!(":{}", first.0.port())]).await;
+
+    // The name, the holder, its client, the age, the time left, and the waiters.
+    let is_row = |text: &str, owners: &[&str]| {
+        let cells: Vec<&str> = text.split('|').collect();
+        let ["backup", holder, client, age, left, ref waiters @ ..] = cells[..] else { return false };
+        let named: Vec<&str> = [holder].iter().chain(waiters).filter_map(|name| name.split('/').next()).collect();
+        named == owners && client.starts_with("127.0.0.1:") && age.ends_with(" s") && left.ends_with(" s")
+    };
+    let mut ann = job("ann", &first.0);
+    pages[1].until("locks", |text| is_row(text, &["ann"])).await;
+    let mut ben = job("ben", &second.0);
+    for page in &mut pages {
+        page.until("locks", |text| is_row(text, &["ann", "ben"])).await;
+    }
+
+    drop(ann.stdin.take());
+    for page in &mut pages {
+        page.until("locks", |text| is_row(text, &["ben"])).await;
+    }
+    drop(ben.stdin.take());
+    pages[0].shows("locks-note", &["No lock is held."]).await;
 }
 
-fn has_event(state: &Json, text: &str) -> bool {
-    state["events"].to_string().contains(text)
+#[tokio::test]
+async fn every_kind_of_lock_is_listed_as_text_and_can_be_found() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let (proxy, address) = start_with_admin(&fleet).await;
+    let mut holder = proxy.connect().await;
+    holder.call(&["CLIENT", "SETNAME", "holder<b>"]).await;
+    let long = ["a", "b"].map(|end| "x".repeat(300) + end);
+    let locks: [(&str, &[&str]); 7] = [
+        ("<img/src=x>", &["OWNER", "<i>", "SESSION"]),
+        ("read\u{202e}", &["SHARED"]),
+        ("sem", &["PERMITS", "2", "SESSION"]),
+        ("job", &["SESSION"]),
+        ("job ", &["SESSION"]),
+        (&long[0], &["SESSION"]),
+        (&long[1], &["SESSION"]),
+    ];
+    for (key, options) in locks {
+        granted(
+            &holder
+                .call(&[&["RLOCK", key, if options == ["SHARED"] { "60000" } else { SESSION_TTL }], options].concat())
+                .await,
+        );
+    }
+    let mut waiter = proxy.connect().await;
+    waiter.call(&["CLIENT", "SETNAME", "transfer"]).await;
+    waiter.send(&["RMLOCK", "2", "job", "free", "30000", "WAIT", "60000"]).await;
+
+    let mut page = Browser::open(&address).await;
+    let rows =
+        ["<img/src=x>|<i>|127.0.0.1:", " holder<b>|", r"read\u{202e}|shared|", "|sem|permit|", "|job|", "|\"job \"|"];
+    let text = page.shows("locks", &[&rows[..], &[&long[0], &long[1], " transfer"]].concat()).await;
+    assert!(!text.contains("free") && !text.contains("redlock-proxy:"), "{text}");
+
+    page.filter("se").await;
+    page.until("locks", |text| text.starts_with("sem|") && !text.contains("job")).await;
+    page.filter("*").await;
+    page.shows("locks-note", &["No held lock has such a name."]).await;
+}
+
+#[tokio::test]
+async fn a_refresh_keeps_the_selection_and_an_old_page_its_age() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let (mut proxy, address) = start_with_admin(&fleet).await;
+    granted(&proxy.command(&["RLOCK", "stuck", "60000"]).await);
+    let mut page = Browser::open(&address).await;
+    page.shows("locks", &["stuck"]).await;
+
+    page.evaluate("getSelection().selectAllChildren(document.querySelector('#locks td'))").await;
+    granted(&proxy.command(&["RLOCK", "other", "60000"]).await);
+    page.shows("locks-note", &["2 holders"]).await;
+    assert_eq!(page.evaluate("getSelection().toString().trim()").await, "stuck");
+    page.evaluate("getSelection().removeAllRanges()").await;
+    page.shows("locks", &["other", "stuck"]).await;
+
+    proxy.kill();
+    page.shows("status", &["The proxy does not respond", " s old."]).await;
+    page.shows("locks", &["other", "stuck"]).await;
 }
 
 #[tokio::test]
@@ -38,112 +110,89 @@ async fn a_dead_upstream_has_a_card_a_verdict_and_an_event() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let options = patient(fleet.addresses()).set("upstream", upstream.address());
     let proxy = start(options.set("admin.listen", "127.0.0.1:0")).await;
-    let address = admin_address(&proxy).await;
-    state_until(&address, |state| state["upstream"]["state"] == "up").await;
-    let page = Rendered::at(&address).await;
-    page.assert_shows("level", "good");
-    page.assert_shows("servers", &format!("Upstream|{}|✓", upstream.address()));
+    let mut page = Browser::open(&admin_address(&proxy).await).await;
+    page.shows("servers", &[&format!("UPSTREAM|{}|✓", upstream.address())]).await;
+    assert_eq!(page.level().await, "good");
 
     upstream.kill();
-    state_until(&address, |state| has_event(state, "The upstream is down")).await;
-    let page = Rendered::at(&address).await;
-    page.assert_shows("level", "bad");
-    page.assert_shows("verdict", "Locks can be taken, but the upstream is down");
-    page.assert_shows("servers", &format!("Upstream|{}|✕ is down", upstream.address()));
-    page.assert_shows("events", "The upstream is down");
+    page.shows("verdict", &["Locks can be taken, but the upstream is down"]).await;
+    assert_eq!(page.level().await, "bad");
+    page.shows("servers", &[&format!("UPSTREAM|{}|✕ is down", upstream.address())]).await;
+    page.shows("events", &["The upstream is down"]).await;
 }
 
 #[tokio::test]
-async fn failing_requests_change_the_verdict() {
+async fn only_the_primaries_own_failures_change_the_verdict() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let (proxy, address) = start_with_admin(&fleet).await;
+    let mut page = Browser::open(&address).await;
     // Paused primaries still count as voting, so only the failures show the outage.
     fleet[1].pause();
     fleet[2].pause();
     let mut client = proxy.connect().await;
-    let fail = async {
+    let mut fail = async |ttl| {
+        let reply = client.call(&["RLOCK", &unique_key("failing"), ttl]).await;
+        assert!(matches!(reply, Value::Error(_)), "{reply:?}");
+    };
+
+    for _ in 0..20 {
+        fail("5").await;
+    }
+    page.shows("events", &["its ttl, in milliseconds, is too short"]).await;
+    assert_eq!(page.level().await, "good");
+
+    let keep_failing = async {
         loop {
-            let reply = client.call(&["RLOCK", &unique_key("failing"), "200"]).await;
-            assert!(matches!(reply, Value::Error(_)), "{reply:?}");
+            fail("200").await;
         }
     };
     let look = async {
-        // The first sample may show the failures before it can attribute them to a primary.
-        let is_attributed = |state: &Json| state["primaries"][1]["missed_ms_ago"].is_number();
-        state_until(&address, |state| has_event(state, "A lock request failed") && is_attributed(state)).await;
-        Rendered::at(&address).await
+        page.shows("verdict", &["Lock requests are failing"]).await;
+        page.shows("servers", &[&format!("{}|! misses requests", fleet[1].address())]).await;
     };
-    let page = tokio::select! { page = look => page, () = fail => unreachable!() };
-    page.assert_shows("level", "bad");
-    page.assert_shows("verdict", "Lock requests are failing");
-    page.assert_shows("servers", &format!("{}|! misses requests", fleet[1].address()));
+    tokio::select! { () = look => {}, () = keep_failing => unreachable!() }
 }
 
 #[tokio::test]
-async fn a_command_in_the_verdict_is_shown_as_code() {
-    let fleet = Fleet::start(Kind::any(), 3).await;
-    let options = patient(fleet.addresses()).set("new_set", "wait").set("admin.listen", "127.0.0.1:0");
-    let proxy = Proxy::start(PROXY, options).await;
-    let address = admin_address(&proxy).await;
-    state_until(&address, |state| state["why_not_ready"].as_str().is_some_and(|why| why.contains('`'))).await;
+async fn primaries_that_are_down_get_a_remedy() {
+    let mut fleet = Fleet::start(Kind::any(), 5).await;
+    let (proxy, address) = start_with_admin(&fleet).await;
+    let mut page = Browser::open(&address).await;
 
-    Rendered::at(&address).await.assert_shows("reasons", "|redlock-proxy primaries begin");
+    fleet[0].kill();
+    page.shows("reasons", &[&format!("Start {} again", fleet[0].address()), "do not restart the others"]).await;
+    assert_eq!(page.level().await, "warn");
+
+    fleet[1].kill();
+    fleet[2].kill();
+    page.shows("reasons", &[&format!("run redlock-proxy primaries begin --via {}", proxy.address())]).await;
+    page.shows("locks-note", &["The locks cannot be listed: NOQUORUM"]).await;
 }
 
 #[tokio::test]
 async fn a_quarantined_primary_shows_one_time() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
-    let options = patient(fleet.addresses()).set("refill_wait_ms", 30_000).set("admin.listen", "127.0.0.1:0");
-    let proxy = start(options).await;
-    let address = admin_address(&proxy).await;
+    let options = patient(fleet.addresses()).set("refill_wait_ms", 60_000).set("admin.listen", "127.0.0.1:0");
+    let proxy = start(options.set("max_ttl_ms", 600_000)).await;
+    let mut page = Browser::open(&admin_address(&proxy).await).await;
     fleet[0].restart().await;
-    state_until(&address, |state| state["primaries"][0]["refill"].is_object()).await;
-    let page = Rendered::at(&address).await;
-    page.assert_shows("verdict", "not every primary votes");
-    let servers = page.0["servers"].as_str().expect("text");
-    let card = servers.split("Primary|").nth(1).expect("a card");
+    eventually(async || proxy.counter("quarantines").await == 1, "the quarantine").await;
+
+    page.shows("verdict", &["not every primary votes"]).await;
+    let servers = page.shows("servers", &["votes in about", "restarted"]).await;
+    let card = servers.split("PRIMARY|").nth(1).expect("a card");
     let words: Vec<&str> = card.split(['|', ' ', ',']).collect();
     assert_eq!(words.iter().filter(|word| ["ms", "s", "min"].contains(word)).count(), 1, "{card}");
-    assert!(card.contains("votes in about") && card.contains("restarted"), "{card}");
 }
 
 #[tokio::test]
-async fn a_queue_shows_its_holder_and_age_as_text() {
-    let fleet = shared(Kind::any(), 3).await;
-    let options = patient(fleet.addresses()).set("metrics.lock_patterns", "measured*");
+async fn a_sentinels_card_names_its_current_server() {
+    let fleet = Fleet::start(Kind::Redis, 3).await;
+    let sentinel = Sentinel::start("locks", &fleet[0], None).await;
+    let service = format!("{{sentinels: ['{}'], service: locks}}", sentinel.address());
+    let options = patient([service, fleet[1].address(), fleet[2].address()]);
     let proxy = start(options.set("admin.listen", "127.0.0.1:0")).await;
-    let address = admin_address(&proxy).await;
-    let markup = "<img/src=x>";
-    let keys = ["measured", markup, "read\u{202e}", "permits"].map(unique_key);
-    let mut holder = proxy.connect().await;
-    holder.call(&["CLIENT", "SETNAME", "holder<b>"]).await;
-    let measured = take(&mut holder, fleet, &keys[0], "30000").await;
-    bind(&mut holder, fleet, &keys[1], SESSION_TTL, &["OWNER", markup]).await;
-    granted(&holder.call(&["RLOCK", &keys[2], "30000", "SHARED"]).await);
-    granted(&holder.call(&["RLOCK", &keys[3], "30000", "PERMITS", "1"]).await);
-    let mut waiters = Vec::new();
-    for (key, options) in [(0, &[][..]), (0, &[]), (1, &[]), (2, &[]), (3, &["PERMITS", "1"])] {
-        let mut waiter = proxy.connect().await;
-        waiter.send(&[&["RLOCK", &keys[key], "30000", "WAIT", "60000"][..], options].concat()).await;
-        waiters.push(waiter);
-    }
-    eventually(async || proxy.counter("waiters").await == 5, "five waiters").await;
-    let known = |state: &Json| (0..4).all(|index| state["queues"][index]["holder"].is_object());
-    let state = state_until(&address, known).await;
-    let first = &state["queues"][0]["holder"];
-    assert_eq!(first["age_is_exact"], true, "{state}");
-    assert!(!state.to_string().contains(&measured.token), "no token is shown");
 
-    let page = Rendered::at(&address).await;
-    page.assert_shows("queues", &format!("{}|{}|held for |", keys[0], first["fingerprint"].as_str().expect("text")));
-    page.assert_shows("queues", &format!("{}|{markup}|127.0.0.1:", keys[1]));
-    page.assert_shows("queues", " holder<b>|held for |at least ");
-    page.assert_shows("queues", &format!("{}|readers|", keys[2].escape_default()));
-    page.assert_shows("queues", &format!("{}|all permits are held|", keys[3]));
-
-    assert_eq!(holder.call(&["RUNLOCK", &keys[0], &measured.token]).await, Value::Integer(1));
-    let has_next_holder = |queue: &Json| {
-        queue["key"] == keys[0] && queue["holder"].is_object() && queue["holder"]["fingerprint"] != first["fingerprint"]
-    };
-    state_until(&address, |state| state["queues"].as_array().expect("a list").iter().any(has_next_holder)).await;
+    let mut page = Browser::open(&admin_address(&proxy).await).await;
+    page.shows("servers", &[&format!("|✓ votes|at {}|", fleet[0].address())]).await;
 }

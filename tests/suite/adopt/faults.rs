@@ -75,7 +75,7 @@ async fn lock_code_gets_tryagain_without_a_quorum() {
         &["EVAL", RELEASE, "1", &key, "me"],
     ] {
         let answer = proxy.command(command).await;
-        assert!(answer.is_error_with("TRYAGAIN NOQUORUM 1 of 3 primaries answered"), "{command:?}: {answer:?}");
+        assert!(answer.is_error_with("TRYAGAIN NOQUORUM 1 of 3 primaries voted"), "{command:?}: {answer:?}");
     }
     assert_eq!(proxy.counter("adopted_noquorum").await, 6);
 }

@@ -234,7 +234,7 @@ async fn with_page(options: ProxyOptions) -> (Proxy, ByteClient, u16) {
         tokio::spawn(async move { waiter.try_read_reply().await });
     }
     let is_queued =
-        async || get(&format!("127.0.0.1:{port}"), "/state").await.body.matches("\"waiters\":1").count() == 2;
+        async || get(&format!("127.0.0.1:{port}"), "/locks").await.body.matches("\"waiters\":1").count() == 2;
     eventually(is_queued, "a local peer to see both queues").await;
     (proxy, holder, port)
 }
@@ -250,17 +250,17 @@ async fn status_page_shows_each_user_what_it_may_inspect() {
     let as_user =
         async |path, base64| request(&address, "GET", path, &format!("Authorization: Basic {base64}\r\n")).await;
 
-    for path in ["/", "/state"] {
+    for path in ["/", "/state", "/locks"] {
         // `red:b`, and `job:a`, who has no right to inspect.
         for page in [get(&address, path).await, as_user(path, "cmVkOmI=").await, as_user(path, "am9iOmE=").await] {
             assert_eq!(page.status, 401);
             assert!(page.headers.contains("www-authenticate: basic") && page.body.contains(SETTING), "{page:?}");
         }
     }
-    // `red:a`, `:own` and `default:own`. Each lock is listed as a queue and as a session lock.
-    for (user, expected) in [("cmVkOmE=", [2, 0]), ("Om93bg==", [2, 2]), ("ZGVmYXVsdDpvd24=", [2, 2])] {
+    // `red:a`, `:own` and `default:own`.
+    for (user, expected) in [("cmVkOmE=", [1, 0]), ("Om93bg==", [1, 1]), ("ZGVmYXVsdDpvd24=", [1, 1])] {
         assert_eq!(as_user("/", user).await.status, 200);
-        let state = as_user("/state", user).await.body;
+        let state = as_user("/locks", user).await.body;
         assert_eq!(["red:", "blue:"].map(|team| state.matches(team).count()), expected, "{state}");
     }
     for path in ["/metrics", "/live", "/ready", "/ready?for=holders"] {
@@ -279,5 +279,5 @@ async fn status_page_without_a_password_needs_the_setting() {
     assert!(page.status == 403 && page.body.contains(SETTING), "{page:?}");
 
     let (_proxy, _holder, port) = with_page(options().await.password("own").set(SETTING, true)).await;
-    assert!(get(&format!("{REMOTE}:{port}"), "/state").await.body.contains("blue:"));
+    assert!(get(&format!("{REMOTE}:{port}"), "/locks").await.body.contains("blue:"));
 }

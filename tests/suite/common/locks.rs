@@ -36,7 +36,7 @@ pub(crate) fn granted(reply: &Value) -> Lock {
     Lock::of(reply).unwrap_or_else(|| panic!("refused: {reply:?}"))
 }
 
-/// Splits a NOQUORUM error into its summary (how many primaries answered) and its (address, reason) pairs. Panics on
+/// Splits a NOQUORUM error into its summary (how many primaries voted) and its (address, reason) pairs. Panics on
 /// any other reply.
 #[track_caller]
 pub(crate) fn reasons(reply: &Value) -> (String, Vec<(String, String)>) {
@@ -78,8 +78,7 @@ pub(crate) async fn take_with_retries(proxy: &Proxy, key: &str, ttl: &str) -> Lo
 }
 
 /// The advice that ends the error for a ttl above `max_ttl_ms`.
-pub(crate) const RAISE_MAX_TTL: &str = "; for locks of up to a day, raise max_ttl_ms in the proxy's file and reload it \
-                                        (SIGHUP), or restart the proxy with --set max_ttl_ms=N";
+pub(crate) const RAISE_MAX_TTL: &str = "renew a shorter lock, or raise max_ttl_ms on all proxies, up to a day. All locks then pause for that long if a majority of the primaries loses its data";
 
 /// Returns `error` as a lock command gives it: with its usage, if the words are those of Redis.
 pub(crate) fn with_usage(command: &str, error: &str) -> String {

@@ -133,6 +133,6 @@ async fn the_status_page_names_the_holder_behind_another_proxys_waiter() {
     let _second = Contender::waiter(&sites.proxies[1], PLAIN, "job").await;
 
     for proxy in &sites.proxies {
-        get_until(&admin_address(proxy).await, "/state", |page| page.body.contains(r#""owner":"web-1""#)).await;
+        get_until(&admin_address(proxy).await, "/locks", |page| page.body.contains(r#""owner":"web-1""#)).await;
     }
 }

@@ -135,13 +135,19 @@ async fn a_rolling_restart_keeps_the_order_of_jobs() {
     tokio::join!(assert_served_in_order(writer, jobs, "job"), assert_served_in_order(permit, pool, "pool"));
 }
 
-/// Returns the only lock that `program locks` shows: as JSON, and the last cell of its row.
+fn cell(table: &str, heading: &str) -> String {
+    let column = table.rfind(heading).expect("the heading");
+    let row = table.lines().nth(1).expect("a row");
+    row[column..].split(' ').next().expect("a cell").to_owned()
+}
+
+/// Returns the only lock that `program locks` shows: as JSON, and the number of waiters in its row.
 async fn listed(program: &Path, proxy: &Proxy) -> (serde_json::Value, String) {
     let (program, address) = (program.display().to_string(), proxy.address());
     let json = run_program(&program, &["locks", &address, "--json"], &[]).await.stdout;
     let [lock]: [serde_json::Value; 1] = serde_json::from_slice(&json).expect("one lock");
     let table = String::from_utf8(run_program(&program, &["locks", &address], &[]).await.stdout).expect("text");
-    (lock, table.lines().nth(1).and_then(|row| row.rsplit(' ').next()).expect("a row").to_owned())
+    (lock, cell(&table, "WAITING"))
 }
 
 #[tokio::test]
@@ -154,6 +160,7 @@ async fn every_proxy_counts_the_waiters_of_all() {
         assert_eq!(count(proxy, "job", "waiters").await, own);
         let (lock, cell) = listed(PROXY.as_ref(), proxy).await;
         assert_eq!((&lock["waiters"], &lock["all_waiters"], &*cell), (&own.into(), &3.into(), "3"));
+        assert_eq!(lock["first_waiters"].as_array().map(Vec::len), Some(3), "{lock}");
     }
     drop(waiters);
     counted(&sites.proxies[0], "job", "all_waiters", 0).await;

@@ -107,7 +107,7 @@ async fn counter_keys_contain_the_prefix_once() {
 async fn refuses_to_number(proxy: &Proxy, fleet: &Fleet, key: &str, what: &str) -> Vec<(String, String)> {
     let reply = proxy.command(&["RLOCK", key, LONGEST_TTL, "FENCE"]).await;
     let (head, mut reasons) = reasons(&reply);
-    assert_eq!(head, "NOQUORUM 3 of 3 primaries answered, 2 needed that accept its number", "{what}: {reply:?}");
+    assert_eq!(head, "NOQUORUM 3 of 3 primaries voted, 2 needed that accept its number", "{what}: {reply:?}");
     let last = reasons.pop().expect("the reason");
     assert_eq!(last, ("the".to_owned(), "fencing number was not accepted by a quorum".to_owned()), "{what}: {reply:?}");
     no_primary_holds(fleet, key).await;

@@ -43,7 +43,7 @@ async fn a_default_is_not_written_after_a_data_loss() {
     voters(&proxy, 3).await;
     assert_eq!(stored(&fleet).await, [LONGEST; 3]);
     let refusal = format!("{:?}", proxy.command(&["RLOCK", "job", "2001"]).await);
-    assert!(refusal.contains("to 2000 milliseconds; for locks of up to a day, raise max_ttl_ms"), "{refusal}");
+    assert!(refusal.contains("to 2000 milliseconds; renew a shorter lock, or raise max_ttl_ms"), "{refusal}");
 }
 
 #[tokio::test]

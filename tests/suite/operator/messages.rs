@@ -198,3 +198,64 @@ async fn a_dragonfly_that_a_replica_can_block_is_named() {
         assert_eq!(printed.contains("--replication_timeout=300"), is_named, "{replicas}, {block_ms:?}: {printed}");
     }
 }
+
+#[tokio::test]
+async fn a_wait_that_blocks_its_own_release_is_logged_once() {
+    const WARNING: &str = "a WAIT holds back the release of its own lock";
+    let fleet = shared(Kind::any(), 3).await;
+    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let proxy = start(patient(fleet.addresses()).set("upstream", upstream.address())).await;
+    let (mut client, key) = (proxy.connect().await, support::unique_key("cart"));
+
+    // A pool may give the holder a connection on which another task has waited before.
+    let lock = granted(&client.call(&["RLOCK", &key, "60000"]).await);
+    assert!(client.call(&["RLOCK", &key, "60000", "WAIT", "10"]).await.is_null());
+    assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
+    let lock = granted(&client.call(&["RLOCK", &key, "60000", "WAIT", "10"]).await);
+    assert!(!proxy.log().contains(WARNING), "{}", proxy.log());
+
+    let (wait, release) = (["RLOCK", &key, "60000", "WAIT", "100"], ["RUNLOCK", &key, &lock.token]);
+    let round = [encode_command(&wait), encode_command(&["GET", "data"]), encode_command(&release)].concat();
+    for _ in 0..2 {
+        client.send_raw(round.clone()).await;
+        client.read_replies(3).await;
+    }
+    assert!(proxy.wait_for_log(WARNING).await.contains(&key));
+    assert_eq!(proxy.log().matches(WARNING).count(), 1);
+}
+
+#[tokio::test]
+async fn a_new_set_lacks_no_refill_and_is_well_once_begun() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let options = patient(fleet.addresses()).set("new_set", "wait").set("refill_wait_ms", 1);
+    let proxies = [Proxy::start(PROXY, options.clone()).await, Proxy::start(PROXY, options).await];
+    for proxy in &proxies {
+        proxy.wait_for_log("new set").await;
+    }
+    assert!(primaries(&proxies[0], &["--wait", "2s"]).await.is_err());
+    assert!(!field(&proxies[0], 0, "refill").await.contains("refilled") && !proxies[0].log().contains("not refilled"));
+
+    primaries(&proxies[0], &["begin", "--now", "--yes"]).await.expect("the set begins");
+    primaries(&proxies[0], &[]).await.expect("a restart is allowed");
+}
+
+#[tokio::test]
+async fn a_raise_of_max_ttl_is_shown_until_it_is_taken_back() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let with = async |max_ttl_ms: u64| start(patient(fleet.addresses()).set("max_ttl_ms", max_ttl_ms)).await;
+    let higher = with(3_000).await;
+    let proxy = with(1_000).await;
+    let shown = async || primaries(&proxy, &["--wait", "30s"]).await.expect("the set is well");
+    proxy.wait_for_log("the primaries store a max_ttl_ms of 3000").await;
+    assert!(shown().await.contains("primaries lower-max-ttl"));
+
+    let refusal = primaries(&proxy, &["lower-max-ttl"]).await.expect_err("the other proxy raises it again");
+    assert!(refusal.contains("set max_ttl_ms on every proxy"), "{refusal}");
+
+    drop(higher);
+    let begun = primaries(&proxy, &["lower-max-ttl"]).await.expect("it is accepted");
+    assert!(begun.contains("falls from 3000 to 1000"), "{begun}");
+    granted(&proxy.command(&["RLOCK", "job", "1000"]).await);
+    proxy.wait_for_log("is lowered from 3000 to 1000").await;
+    assert!(!shown().await.contains("max_ttl_ms"));
+}

@@ -45,12 +45,12 @@ async fn quarantined_primary_gets_everything_and_has_no_vote() {
         fleet[1].kill();
         eventually(async || state(&proxy, 1).await == "down", "it to be down").await;
         let (head, why) = reasons(&proxy.command(&["REXTEND", &key, &lock.token, LONGEST_TTL]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries answered, 2 needed");
+        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
         assert!(why[0].1.starts_with("quarantined for ") && why[0].1.ends_with(" ms: flushed"), "{why:?}");
         let (head, _) = reasons(&proxy.command(&["RLOCK", &unique_key("other"), LONGEST_TTL]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries answered, 2 needed");
+        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
         let (head, _) = reasons(&proxy.command(&["RUNLOCK", &key, &lock.token]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries answered, 2 needed");
+        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
         eventually(async || !fleet[0].exists(&key).await, "the record to be deleted there, too").await;
     }
 }
@@ -127,7 +127,7 @@ async fn new_set_waits_for_a_primary_that_is_down() {
             "of a new set, which begins when {} can be used, or by redlock-proxy primaries begin",
             fleet[2].address()
         );
-        head == "NOQUORUM 0 of 3 primaries answered, 2 needed" && why[0].1 == reason
+        head == "NOQUORUM 0 of 3 primaries voted, 2 needed" && why[0].1 == reason
     };
     eventually(waits, "it to say for whom it waits").await;
     tokio::time::sleep(Duration::from_millis(2_500)).await;

@@ -41,7 +41,6 @@ async fn in_flight_replies_are_delivered_before_clients_are_closed() {
         let [job, queued, discarded] = ["job", "queued", "discarded"].map(unique_key);
         let mut idle = proxy.connect().await;
         assert_eq!(idle.call(&["SET", "idle", "v"]).await, Value::ok());
-        let mut blocked = blocked(&proxy, &upstream, "list").await;
         let mut transaction = proxy.connect().await;
         transaction.send_raw(pipeline(&[&["MULTI"], &["SET", &queued, "v"]])).await;
         transaction.expect_bytes("+OK\r\n+QUEUED\r\n").await;
@@ -68,12 +67,10 @@ async fn in_flight_replies_are_delivered_before_clients_are_closed() {
         busy.expect_bytes("-ERR the proxy is shutting down\r\n:1\r\n$4\r\n1000\r\n").await;
         transaction.send(&["EXEC"]).await;
         transaction.expect_bytes("*1\r\n+OK\r\n").await;
-        assert_eq!(upstream.command(&["RPUSH", "list", "element"]).await, Value::Integer(1));
-        assert_eq!(blocked.read_reply().await, Value::Array(vec![Value::bulk("list"), Value::bulk("element")]));
-        for client in [&mut idle, &mut blocked, &mut transaction, &mut silent, &mut busy] {
+        for client in [&mut idle, &mut transaction, &mut silent, &mut busy] {
             client.expect_eof().await;
         }
-        drop([idle, blocked, transaction, silent, busy]);
+        drop([idle, transaction, silent, busy]);
         ended(&proxy).await;
         assert!(upstream.exists(&queued).await && !upstream.exists(&discarded).await, "{kind}");
     }
@@ -100,18 +97,76 @@ async fn drain_closes_clients_between_replies_within_the_grace() {
     };
     assert_eq!(end.kind(), ErrorKind::UnexpectedEof, "{end}");
     busy.expect_eof().await;
-    // The blocked client gets the reply of a BLPOP that timed out.
-    assert_eq!(blocked.read_reply().await, Value::NullArray);
     blocked.expect_eof().await;
     drop([busy, blocked]);
     ended(&proxy).await;
     assert!(!proxy.log().contains("shutdown_grace_ms expired"), "{}", proxy.log());
 }
 
-/// At shutdown, the proxy must answer many blocked clients within its grace period. Unblocking them one at a time would
+/// The grace period exceeds the test's timeout, so a proxy that waited for it would fail.
+#[tokio::test]
+async fn blocked_clients_are_closed_early_and_without_a_null() {
+    let commands: [&[&str]; 4] = [
+        &["BLPOP", "jobs", "0"],
+        &["BRPOP", "jobs", "400"],
+        &["BLMOVE", "jobs", "begun", "LEFT", "RIGHT", "0"],
+        &["XREAD", "BLOCK", "0", "STREAMS", "events", "$"],
+    ];
+    for &kind in Kind::all() {
+        let (upstream, proxy) = upstream_and_proxy(kind, 300_000).await;
+        let mut workers = Vec::new();
+        for protocol in ["2", "3"] {
+            for command in commands {
+                let mut worker = proxy.connect().await;
+                worker.call(&["HELLO", protocol]).await;
+                worker.send(command).await;
+                workers.push(worker);
+            }
+        }
+        eventually(async || upstream.info("blocked_clients").await.as_deref() == Some("8"), "all to wait").await;
+
+        proxy.terminate();
+        for mut worker in workers {
+            worker.expect_eof().await;
+        }
+        ended(&proxy).await;
+    }
+}
+
+/// Elements arrive at about the time at which the workers are closed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_element_is_lost_while_blocked_clients_are_closed() {
+    const WORKERS: usize = 200;
+    for &kind in Kind::all() {
+        let (upstream, proxy) = upstream_and_proxy(kind, 20_000).await;
+        let mut workers = JoinSet::new();
+        for _ in 0..WORKERS {
+            let mut worker = proxy.connect().await;
+            worker.send(&["BLPOP", "jobs", "0"]).await;
+            workers.spawn(async move { worker.try_read_reply().await.ok() });
+        }
+        let blocked = async || upstream.info("blocked_clients").await.and_then(|it| it.parse::<usize>().ok());
+        eventually(async || blocked().await == Some(WORKERS), "all to wait").await;
+
+        let mut producer = upstream.connect().await;
+        proxy.terminate();
+        while blocked().await == Some(WORKERS) {}
+        for _ in 0..WORKERS {
+            producer.call(&["RPUSH", "jobs", "job"]).await;
+        }
+
+        let replies: Vec<Value> = workers.join_all().await.into_iter().flatten().collect();
+        assert!(replies.iter().all(|reply| matches!(reply, Value::Array(_))), "{kind}: {replies:?}");
+        let left = usize::try_from(producer.call(&["LLEN", "jobs"]).await.integer()).expect("a length");
+        assert_eq!(left + replies.len(), WORKERS, "{kind}");
+        ended(&proxy).await;
+    }
+}
+
+/// At shutdown, the proxy must end many blocked clients within its grace period. Unblocking them one at a time would
 /// take a round trip each, and the grace period would expire for most of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_blocked_clients_are_all_answered_at_shutdown() {
+async fn many_blocked_clients_are_all_closed_at_shutdown() {
     const CLIENTS: usize = 200;
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -130,7 +185,6 @@ async fn many_blocked_clients_are_all_answered_at_shutdown() {
     relay.set_both(Fault::latency(Duration::from_millis(20)));
     proxy.terminate();
     for client in &mut clients {
-        assert_eq!(client.read_reply().await, Value::NullArray);
         client.expect_eof().await;
     }
     drop(clients);
@@ -143,7 +197,8 @@ async fn many_blocked_clients_are_all_answered_at_shutdown() {
 async fn drain_closes_subscribers_before_clients_with_replies_due() {
     for protocol in ["2", "3"] {
         let (upstream, proxy) = upstream_and_proxy(Kind::any(), 16_000).await;
-        let mut blocked = blocked(&proxy, &upstream, "list").await;
+        let mut transaction = proxy.connect().await;
+        assert_eq!(transaction.call(&["MULTI"]).await, Value::ok());
         let mut subscriber = proxy.connect().await;
         subscriber.call(&["HELLO", protocol]).await;
         subscriber.call(&["SUBSCRIBE", "news"]).await;
@@ -153,9 +208,8 @@ async fn drain_closes_subscribers_before_clients_with_replies_due() {
         let message = if protocol == "3" { Value::Push(parts) } else { Value::Array(parts) };
         assert_eq!(subscriber.read_reply().await, message);
         subscriber.expect_eof().await;
-        assert_eq!(upstream.command(&["RPUSH", "list", "element"]).await, Value::Integer(1));
-        assert_eq!(blocked.read_reply().await, Value::Array(vec![Value::bulk("list"), Value::bulk("element")]));
-        drop([subscriber, blocked]);
+        assert_eq!(transaction.call(&["EXEC"]).await, Value::Array(Vec::new()));
+        drop([subscriber, transaction]);
         ended(&proxy).await;
     }
 }

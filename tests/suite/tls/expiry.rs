@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use support::{Authority, Identity, Kind, Proxy, TlsPort, Value, free_port, run_program};
 
 use super::{address, local, server};
-use crate::common::{PROXY, admin_address, get, get_until, patient, start};
+use crate::common::{Browser, PROXY, admin_address, get, get_until, patient, start};
 
 fn in_days(days: u64) -> Duration {
     Duration::from_secs(SystemTime::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs() + days * 86_400 + 3_600)
@@ -44,8 +44,6 @@ async fn ending_certificates_are_reported_until_they_are_renewed() {
         );
         assert!(metrics.contains(&format!("certificate_expiring{label} 1")), "{metrics}");
     }
-    let page = run_program("node", &["tests/suite/admin/render.js", &admin], &[]).await;
-    assert!(String::from_utf8_lossy(&page.stdout).contains("but a certificate expires soon"), "{page:?}");
 
     // The links stay open, and their sessions could be resumed.
     for file in ["own", "primary"] {
@@ -56,6 +54,18 @@ async fn ending_certificates_are_reported_until_they_are_renewed() {
     let reload = ["CONFIG", "SET", name, value];
     assert_eq!(primary.command(&reload).await, Value::ok());
     get_until(&admin, "/state", |page| !page.body.contains("expires in")).await;
+}
+
+#[tokio::test]
+async fn an_ending_certificate_is_shown_in_a_browser() {
+    let authority = Authority::new();
+    let own = authority.issue_ending("own", &["127.0.0.1"], in_days(3));
+    let primary = server(TlsPort::new(&authority, local(&authority, "primary"))).await;
+    let url = address(&primary, &format!("ca_file={}", authority.ca_file()));
+    let (_proxy, admin, _) = start_and_check(&url, &listener(&own)).await;
+
+    let shown = ["but a certificate expires soon", &format!("{} expires in 3 days", own.cert_file)];
+    Browser::open(&admin).await.shows("status", &shown).await;
 }
 
 #[tokio::test]

@@ -93,7 +93,7 @@ async fn an_error_of_any_one_primary_ends_no_round() {
         let second = (failing + 1) % 3;
         on_acquire(&nodes[second], Action::error("ERR no luck here either"));
         let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries answered, 2 needed");
+        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
         let reason = |index: usize| reasons.iter().find(|(address, _)| *address == nodes[index].address());
         assert_eq!(reason(failing).map(|(_, words)| words.as_str()), Some("ERR no such luck"));
         assert_eq!(reason(second).map(|(_, words)| words.as_str()), Some("ERR no luck here either"));
@@ -142,7 +142,7 @@ async fn primary_out_of_memory_is_no_holder() {
         assert_eq!(
             reply,
             Value::error(format!(
-                "NOQUORUM 1 of 3 primaries answered, 2 needed: {} out of memory; {} out of memory",
+                "NOQUORUM 1 of 3 primaries voted, 2 needed: {} out of memory; {} out of memory",
                 rig.address(0),
                 rig.address(1)
             ))
@@ -216,7 +216,7 @@ async fn primary_with_too_many_clients_is_no_holder() {
         // A server that closes immediately may reset the connection before the proxy has read its error.
         let is_named = async || {
             let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
-            head == "NOQUORUM 2 of 3 primaries answered, 3 needed" && reasons[0] == expected
+            head == "NOQUORUM 2 of 3 primaries voted, 3 needed" && reasons[0] == expected
         };
         eventually(is_named, "the reason").await;
         no_primary_holds(servers, &key).await;

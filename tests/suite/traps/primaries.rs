@@ -125,7 +125,7 @@ async fn replica_does_not_vote_until_it_is_a_primary_again() {
             [&["RLOCK", &key, LONGEST_TTL][..], &["REXTEND", &key, "token", LONGEST_TTL], &["RUNLOCK", &key, "token"]]
         {
             let (head, reasons) = reasons(&rig.proxy.command(command).await);
-            assert_eq!(head, "NOQUORUM 1 of 3 primaries answered, 2 needed", "{command:?}");
+            assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed", "{command:?}");
             assert_eq!(reasons, [0, 1].map(|index| (rig.address(index), "a replica".to_owned())), "{command:?}");
         }
         eventually(async || !rig.fleet[2].exists(&key).await, "nothing to be left").await;
@@ -155,7 +155,7 @@ async fn a_primary_that_is_a_replica_from_the_start_does_not_vote() {
         .await;
         voters(&proxy, 2).await;
         let expected =
-            Value::error(format!("NOQUORUM 2 of 3 primaries answered, 3 needed: {} a replica", servers[0].address()));
+            Value::error(format!("NOQUORUM 2 of 3 primaries voted, 3 needed: {} a replica", servers[0].address()));
         eventually(
             async || proxy.command(&["RLOCK", &unique_key("trap42"), LONGEST_TTL]).await == expected,
             "the proxy to have seen all three",
@@ -188,7 +188,7 @@ async fn server_under_two_addresses_votes_once() {
         relays[2].reset();
         eventually(async || state(2).await == "down", "the third primary to be down").await;
         let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries answered, 2 needed");
+        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
         let expected = (relays[duplicate].address(), format!("duplicate of {}", relays[first].address()));
         assert_eq!(reasons[0], expected, "{reasons:?}");
         no_primary_holds(servers, &key).await;

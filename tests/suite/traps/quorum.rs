@@ -200,10 +200,7 @@ async fn two_of_five_are_no_quorum_however_long_the_others_are_gone() {
                 &["RUNLOCK", key, &lock.token],
             ] {
                 let reply = client.call(command).await;
-                assert!(
-                    reply.is_error_with("NOQUORUM 2 of 5 primaries answered, 3 needed: "),
-                    "{command:?}: {reply:?}"
-                );
+                assert!(reply.is_error_with("NOQUORUM 2 of 5 primaries voted, 3 needed: "), "{command:?}: {reply:?}");
                 for relay in &rig.relays[2..] {
                     assert!(reply.text().contains(&relay.address()), "{reply:?}");
                 }
@@ -232,7 +229,7 @@ async fn two_of_five_are_no_quorum_when_the_others_never_came() {
         voters(&proxy, 2).await;
         let key = &unique_key("trap17");
         let reply = proxy.command(&["RLOCK", key, LONGEST_TTL]).await;
-        assert!(reply.is_error_with("NOQUORUM 2 of 5 primaries answered, 3 needed: "), "{reply:?}");
+        assert!(reply.is_error_with("NOQUORUM 2 of 5 primaries voted, 3 needed: "), "{reply:?}");
         no_primary_holds(fleet, key).await;
     }
 }

@@ -63,7 +63,7 @@ pub use driver::Driver;
 pub use environment::from_environment;
 pub use history::History;
 pub use ports::free_port;
-pub use process::{Footprint, lives};
+pub use process::{Footprint, lives, on_path};
 pub use programs::{assert_no_panic, redis_cli, run_program, write_script};
 pub use proxy::{Proxy, ProxyOptions};
 pub use random::Random;

@@ -11,7 +11,7 @@ use super::notice::Listed;
 use super::remote::Remote;
 use super::roster::{OwnQueue, Roster};
 use super::stall::Stall;
-use super::vacancy::{Finding, HeldBy, SeenHolder, Vacancy};
+use super::vacancy::{Finding, HeldBy, Vacancy};
 use super::{Rank, WaiterId};
 use crate::limits::{QUEUE_ANNOUNCE_INTERVAL, WAITERS_LISTED};
 use crate::lock::{Arrival, Moment};
@@ -243,12 +243,12 @@ impl<E: Clone> Line<E> {
         self.vacancy.handle_finding(finding, (access, local), began, context);
     }
 
-    pub(super) fn handle_grant(&mut self, holder: &SeenHolder, expiry: Moment, context: &mut Context) {
+    pub(super) fn handle_grant(&mut self, holder: &HeldBy, expiry: Moment, context: &mut Context) {
         self.is_settled = true;
         self.note_progress(context.now);
         self.vacancy.handle_grant(Some(holder), expiry, context);
         if let Some(remote) = &mut self.remote {
-            remote.handle_grant(&holder.by);
+            remote.handle_grant(holder);
         }
     }
 
@@ -329,12 +329,9 @@ impl<E: Clone> Line<E> {
         }
     }
 
-    pub(super) fn set_holder(&mut self, by: Option<HeldBy>, now: Moment) {
-        match by {
-            _ if self.is_polling(now) => {}
-            Some(by) => self.vacancy.set_holder(by, now),
-            None => self.vacancy.holder = None,
-        }
+    /// Returns this proxy's waiters that reserve the lock, in their order.
+    pub(super) fn places(&self) -> impl Iterator<Item = Place> {
+        self.places.keys().copied()
     }
 
     fn local_ahead(&self, rank: Rank) -> impl Iterator<Item = &Listed> {

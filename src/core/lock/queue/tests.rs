@@ -146,8 +146,7 @@ fn turns_double_up_to_a_limit_and_reserve_nothing_in_between() {
         if end_ms > 0 {
             // A grant ends the cooldown that follows the previous turn.
             let other = queues.join(&[key(1 - free)], Access::Exclusive, None, 1).expect("room");
-            let holder =
-                SeenHolder { by: HeldBy::Record("holder".into()), since: Moment::from_micros(0), is_exact: true };
+            let holder = HeldBy::Record("holder".into());
             queues.leave(other, &Exit::Granted { holder, expiry: Moment::END });
         }
         queues.handle_release(&Access::Exclusive.name(&key(free)));

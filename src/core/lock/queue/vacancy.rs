@@ -33,15 +33,6 @@ pub enum Finding<E> {
     Failed(E),
 }
 
-/// The holder of a lock, as its waiters have found it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenHolder {
-    pub by: HeldBy,
-    /// When the holder got the lock if `is_exact` is set, and otherwise when it was first found holding the lock.
-    pub since: Moment,
-    pub is_exact: bool,
-}
-
 /// Who holds a lock that clients wait for.
 #[derive(Clone, PartialEq, Eq)]
 pub enum HeldBy {
@@ -66,7 +57,7 @@ pub(super) struct Vacancy<E> {
     bypassed_until: Moment,
     /// Why the last attempt had no quorum.
     pub(super) failure: Option<E>,
-    pub(super) holder: Option<SeenHolder>,
+    pub(super) holder: Option<HeldBy>,
 }
 
 /// The requests that would be refused now.
@@ -119,7 +110,7 @@ impl<E> Vacancy<E> {
     }
 
     pub(super) fn has_readers(&self) -> bool {
-        self.holder.as_ref().is_some_and(|holder| holder.by == HeldBy::Readers)
+        self.holder == Some(HeldBy::Readers)
     }
 
     /// Whether the lock is polled together with others.
@@ -160,11 +151,11 @@ impl<E> Vacancy<E> {
     }
 
     /// `holder` is `None` for an exclusive grant at another proxy.
-    pub(super) fn handle_grant(&mut self, holder: Option<&SeenHolder>, expiry: Moment, context: &mut Context) {
+    pub(super) fn handle_grant(&mut self, holder: Option<&HeldBy>, expiry: Moment, context: &mut Context) {
         self.changed_at = context.next_event();
         self.failure = None;
 
-        let access = match holder.map(|holder| &holder.by) {
+        let access = match holder {
             None | Some(HeldBy::Record(_)) => Access::Exclusive,
             Some(HeldBy::Readers) => Access::Shared,
             Some(HeldBy::Permits) => {
@@ -223,30 +214,22 @@ impl<E> Vacancy<E> {
 
         let may_idle = matches!(by, Some(HeldBy::Record(_))) && self.poll_interval == QUEUE_RETRY_MAX;
         self.poll_at = if may_idle { Moment::END } else { self.next_poll(context) };
-        if let Some(by) = by {
-            self.set_holder(by, context.now);
+        if by.is_some() {
+            self.holder = by;
         }
     }
 
     /// Handles the record that the poll of an idle lock has found on a quorum.
     pub(super) fn handle_idle_poll(&mut self, record: Option<Bytes>, now: Moment) {
         let is_unchanged =
-            record.zip(self.holder.as_ref()).is_some_and(|(it, known)| known.by.is_same(&HeldBy::Record(it)));
+            record.zip(self.holder.as_ref()).is_some_and(|(it, known)| known.is_same(&HeldBy::Record(it)));
         if self.is_idle() && !is_unchanged {
             self.poll_at = now;
         }
     }
 
-    /// A holder that was already known keeps its earlier time.
-    pub(super) fn set_holder(&mut self, by: HeldBy, now: Moment) {
-        match &mut self.holder {
-            Some(known) if known.by.is_same(&by) => known.by = by,
-            holder => *holder = Some(SeenHolder { by, since: now, is_exact: false }),
-        }
-    }
-
     fn refusal_of_lock(&mut self, refused: Access, by: Option<&HeldBy>, now: Moment) -> Refusal {
-        let has_changed_hands = by.zip(self.holder.as_ref()).is_some_and(|(by, known)| !by.is_same(&known.by));
+        let has_changed_hands = by.zip(self.holder.as_ref()).is_some_and(|(by, known)| !by.is_same(known));
         if has_changed_hands && self.refusal.is_some() {
             self.bypassed_until = now.after(BYPASS_MEMORY);
             self.poll_interval = QUEUE_RETRY_FIRST;

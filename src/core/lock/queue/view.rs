@@ -4,22 +4,11 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::access::{Access, Name};
-use super::line::Obstacle;
+use super::line::{Line, Obstacle};
 use super::notice::Listed;
-use super::vacancy::{HeldBy, SeenHolder};
-use super::{Queues, Rank, WaiterId};
+use super::{Queues, Rank, State, WaiterId};
 use crate::limits::WAITERS_LISTED;
 use crate::lock::{Arrival, Moment, Resource};
-
-/// One line, for monitoring.
-#[derive(Debug, Clone)]
-pub struct Summary {
-    pub name: Name,
-    pub waiters: usize,
-    pub holder: Option<SeenHolder>,
-    /// Whether a waiter of this proxy keeps `holder` up to date.
-    pub is_polling: bool,
-}
 
 impl Rank {
     /// Behind every waiter.
@@ -119,24 +108,20 @@ impl<W: Clone, E: Clone> Queues<W, E> {
         self.lines_of(&names).filter_map(|line| line.roster()).map(|roster| roster.waiters(self.context.now)).sum()
     }
 
-    /// Returns up to `max` of the longest lines, longest first, among the first `max_scanned`.
-    pub fn longest(&self, max: usize, max_scanned: usize) -> Vec<Summary> {
-        let mut lines: Vec<_> = self.lines.iter().filter(|(_, line)| line.present > 0).take(max_scanned).collect();
-        lines.sort_by_key(|(_, line)| Reverse(line.present));
-
-        let summaries = lines.into_iter().take(max).map(|(name, line)| Summary {
-            name: name.clone(),
-            waiters: line.present,
-            holder: line.vacancy.holder.clone(),
-            is_polling: line.is_polling(self.context.now),
-        });
-        summaries.collect()
+    /// Returns this proxy's first `max` waiters for a lock.
+    pub fn first_waiters(&self, resource: &Resource, max: usize) -> Vec<(Arrival, W)> {
+        let present = |(arrival, id)| {
+            let waiter = self.waiters.get(&id).filter(|waiter| !matches!(waiter.state, State::Lingering(_)))?;
+            Some((arrival, waiter.handle.clone()))
+        };
+        self.lines_of(&Name::both(resource)).flat_map(Line::places).filter_map(present).take(max).collect()
     }
 
-    /// Records the holder of a lock that no waiter of this proxy polls.
-    pub fn set_holder(&mut self, name: &Name, by: Option<HeldBy>) {
-        if let Some(line) = self.lines.get_mut(name) {
-            line.set_holder(by, self.context.now);
-        }
+    /// Returns the `max` locks with the most waiters at all proxies, among the first `max_scanned` lines.
+    pub fn most_awaited(&self, max: usize, max_scanned: usize) -> Vec<Resource> {
+        let length = |line: &Line<E>| line.present + line.roster().map_or(0, |roster| roster.waiters(self.context.now));
+        let mut lines: Vec<_> = self.lines.iter().take(max_scanned).map(|(name, line)| (length(line), name)).collect();
+        lines.sort_by_key(|(length, _)| Reverse(*length));
+        lines.into_iter().take(max).map(|(_, name)| name.resource.clone()).collect()
     }
 }

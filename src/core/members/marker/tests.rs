@@ -6,6 +6,7 @@ use super::*;
 fn a_marker_is_one_line_of_seven_words() {
     let text = "1 main 3 60000 9f2c 0000000000000000000000000000002a sound";
     let marker = Marker {
+        lowered_to: None,
         set: "main".into(),
         total: 3,
         max_ttl: Ttl::from_millis(60_000).expect("in range"),
@@ -58,7 +59,7 @@ proptest! {
     ) {
         let state = if sound { MarkerState::Sound } else { MarkerState::Forgot };
         let max_ttl = Ttl::from_millis(millis).expect("in range");
-        let marker = Marker { set: set.as_str().into(), total, max_ttl, run: run.as_str().into(), epoch: Epoch(epoch), state, is_in_grace: state == MarkerState::Forgot && epoch % 2 == 0, needs_record };
+        let marker = Marker { set: set.as_str().into(), total, max_ttl, lowered_to: Ttl::from_millis(max_ttl.as_millis() / 2).filter(|half| total % 2 == 0 && half.as_millis() >= 1_000), run: run.as_str().into(), epoch: Epoch(epoch), state, is_in_grace: state == MarkerState::Forgot && epoch % 2 == 0, needs_record };
         let encoded = marker.encode();
         prop_assert_eq!(Marker::parse(&encoded), Some(marker));
         let mut other = encoded.to_vec();

@@ -406,7 +406,7 @@ impl Coordinator {
     }
 
     /// Returns the record that a quorum has of each of these locks, which are as few as the permits of one read.
-    pub(crate) async fn read_holders(&self, locks: &[Resource]) -> Vec<Option<Bytes>> {
+    pub async fn read_holders(&self, locks: &[Resource]) -> Vec<Option<Bytes>> {
         let keys = Arc::from(locks);
         let count = u16::try_from(locks.len()).unwrap_or(u16::MAX);
         let operation = |ticket| operation::InspectPermits::of_locks(Arc::clone(&keys), ticket);

@@ -315,7 +315,7 @@ async fn unresponsive_primaries_are_not_reported_as_busy() {
     let _first = fixture.acquire("a");
     fixture.pending().await;
     let Acquired::NoQuorum(reason) = fixture.acquire("b").await.expect("no panic") else { panic!("there was no room") };
-    let expected = "NOQUORUM 1 of 3 primaries answered, 2 needed: primary:6379 timed out after 500 ms; \
+    let expected = "NOQUORUM 1 of 3 primaries voted, 2 needed: primary:6379 timed out after 500 ms; \
                     primary:6379 timed out after 500 ms";
     assert_eq!(reason.to_string(), expected);
     let counters = &fixture.coordinator.counters;

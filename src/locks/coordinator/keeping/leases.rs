@@ -31,7 +31,7 @@ use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::deletes::{Delete, WakeWaiters};
 use crate::coordinator::reporting::history::End;
 use crate::coordinator::reporting::holds::Releaser;
-use crate::coordinator::{BoundLockView, Coordinator, NoQuorum};
+use crate::coordinator::{Coordinator, NoQuorum};
 use crate::limits::RENEWAL_SLACK;
 use crate::lock::{
     Confirmed, DeleteReason, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token,
@@ -212,16 +212,6 @@ impl Leases {
     fn listener_key(&self, held: &BoundLock) -> u64 {
         let (resource, _) = held.name.unpack();
         (self.hasher.hash_one(resource.client_name().as_ref()) & !NUMBER_MASK) | (held.number & NUMBER_MASK)
-    }
-
-    /// Returns up to `max` of the locks that are currently held.
-    pub(crate) fn sample(&self, max: usize) -> Vec<BoundLockView> {
-        let view = |bound: &Arc<BoundLock>| {
-            let until = Some(bound.lock()).filter(|state| state.rate > 0).map(|state| state.lease.until())?;
-            let (resource, token) = bound.name.unpack();
-            Some(BoundLockView { resource, token, client: bound.session.client(), until })
-        };
-        self.bound.iter().filter_map(|bound| view(&bound.0)).take(max).collect()
     }
 
     /// Sets a session lock's timer to the time at which it must next be renewed or checked for expiry.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::history::{End, Granted, Renewal, hold_id};
 use super::lock_stats::LockStats;
+use super::owned::grant_id;
 use crate::coordinator::acquire::{Attempt, Decided};
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator};
 use crate::limits::HISTORY_SWEEP_INTERVAL;
@@ -65,12 +66,17 @@ impl Coordinator {
         if let Some((granted_at, client)) = logged {
             return Some(KnownGrant { granted_at, client: Some(client) });
         }
-        if let Some(known) = self.reporting.owned.find(resource.as_bytes(), record) {
+        if let Some(known) = self.owned_grant(grant_id(resource.as_bytes(), record)) {
             return Some(known);
         }
         let bound = || self.bound_since(resource, &Token::of_record(record).ok()?);
         let granted_at = self.stats().and_then(|stats| stats.granted_at(resource, record)).or_else(bound)?;
         Some(KnownGrant { granted_at, client: None })
+    }
+
+    /// Returns the grant with this [ID](grant_id), if it has an owner and this proxy has made it.
+    pub fn owned_grant(&self, id: u64) -> Option<KnownGrant> {
+        self.reporting.owned.find(id)
     }
 
     pub(crate) fn is_observed(&self) -> bool {

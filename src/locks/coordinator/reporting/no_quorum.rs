@@ -63,12 +63,12 @@ pub struct NoQuorum {
 }
 
 impl NoQuorum {
-    /// Formats `NOQUORUM 1 of 3 primaries answered, 2 needed: ADDR reason; ADDR reason`. If enough primaries replied,
-    /// `shortfall` adds what was missing: `2 of 3 primaries answered, 2 needed that agree`.
+    /// Formats `NOQUORUM 1 of 3 primaries voted, 2 needed: ADDR reason; ADDR reason`. If enough primaries replied,
+    /// `shortfall` adds what was missing: `2 of 3 primaries voted, 2 needed that agree`.
     pub(crate) fn new(answered: usize, quorum: Quorum, shortfall: Shortfall, reasons: &[(String, String)]) -> Self {
         let total = quorum.total();
         let needed = quorum.needed();
-        let mut line = format!("NOQUORUM {answered} of {total} primaries answered, {needed} needed");
+        let mut line = format!("NOQUORUM {answered} of {total} primaries voted, {needed} needed");
         if answered >= needed {
             line.push_str(shortfall.suffix());
         }

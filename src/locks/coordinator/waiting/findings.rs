@@ -10,8 +10,7 @@ use crate::coordinator::acquire::Attempt;
 use crate::coordinator::acquire::contest::Rounds;
 use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
-use crate::limits::QUEUES_SCANNED;
-use crate::lock::queue::{self, Access, Exit, HeldBy, Name, SeenHolder};
+use crate::lock::queue::{self, Access, Exit, HeldBy};
 use crate::lock::{Forecast, Holder, InspectTally, InspectVote, Moment, Quorum, Resource};
 use crate::primary::Voters;
 
@@ -34,13 +33,11 @@ pub(super) fn refusals(rounds: &Rounds) -> Vec<Finding> {
 }
 
 pub(super) fn exit_with(attempt: &Attempt, request: &AcquireRequest, now: Moment) -> Exit {
-    let access = Access::from(request.kind);
-    let by = match access {
+    let holder = match Access::from(request.kind) {
         Access::Exclusive => held_by(attempt.token.as_bytes()),
         Access::Shared => HeldBy::Readers,
         Access::Permit(_) => HeldBy::Permits,
     };
-    let holder = SeenHolder { by, since: attempt.key.round.window.started, is_exact: access == Access::Exclusive };
     Exit::Granted { holder, expiry: now.after(request.ttl.as_duration()) }
 }
 
@@ -53,23 +50,6 @@ impl Coordinator {
             self.hints.note_free(&request.resources);
         }
         findings
-    }
-
-    /// Reads who holds the locks of the `max` [longest queues](Self::longest_queues), where only other proxies attempt.
-    pub async fn find_holders(&self, max: usize) {
-        let find = async |name: &Name| {
-            let by = if name.is_semaphore {
-                Some(HeldBy::Permits)
-            } else {
-                let (seen, quorum) = self.read_awaited(&name.resource).await;
-                holder(&seen, quorum)
-            };
-            self.queues.change(|queues| queues.set_holder(name, by));
-        };
-        if self.can_admit_immediately() {
-            let lines = self.queues.read(|queues| queues.longest(max, QUEUES_SCANNED));
-            join_all(lines.iter().filter(|line| !line.is_polling).map(|line| find(&line.name))).await;
-        }
     }
 
     /// Tells a line that may have stalled who has its lock.

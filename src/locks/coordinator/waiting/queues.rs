@@ -13,12 +13,29 @@ use xxhash_rust::xxh64::xxh64;
 use super::chores::keep_doing_chores;
 use crate::clock::Clock;
 use crate::coordinator::acquire::hints::hash_keys;
-use crate::coordinator::{AcquireRequest, Coordinator, NoQuorum, Rules};
+use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum, Rules};
 use crate::counters::Counters;
 use crate::lock::queue::{self, Exit, JoinError, Name, OwnerHash, WaiterId};
-use crate::lock::{Moment, Resource};
+use crate::lock::{Moment, Owner, Resource};
+use crate::log::text;
 
-pub(crate) type Queues = queue::Queues<Arc<Notify>, NoQuorum>;
+pub(crate) type Queues = queue::Queues<Arc<WaiterHandle>, NoQuorum>;
+
+/// Wakes a waiter, and tells operators who it is.
+#[derive(Debug)]
+pub(crate) struct WaiterHandle {
+    pub(super) woken: Notify,
+    owner: Option<Owner>,
+    client: Arc<ClientPresence>,
+}
+
+impl WaiterHandle {
+    /// Returns its `OWNER`, or else its client's address and name.
+    pub(crate) fn name(&self) -> String {
+        let client = || text(self.client.identity().named().as_bytes());
+        self.owner.as_ref().filter(|owner| owner.takes_over()).map_or_else(client, |owner| text(owner.as_bytes()))
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct WaitQueues {
@@ -92,7 +109,7 @@ impl WaitQueues {
         drop(state);
 
         for waiter in woken {
-            waiter.notify_one();
+            waiter.woken.notify_one();
         }
         // Waiters are also dropped with the runtime.
         if is_first && let Ok(runtime) = Handle::try_current() {
@@ -135,15 +152,20 @@ impl Coordinator {
         })
     }
 
-    pub(super) fn join_queues(&self, request: &AcquireRequest) -> Result<Position<'_>, JoinError> {
+    pub(super) fn join_queues(
+        &self,
+        request: &AcquireRequest,
+        client: &Arc<ClientPresence>,
+    ) -> Result<Position<'_>, JoinError> {
         let owner = request.owner.as_ref().filter(|owner| owner.takes_over());
         let owner =
             owner.and_then(|owner| OwnerHash::new(xxh64(owner.as_bytes(), hash_keys(request.resources.iter()))));
 
-        let woken = Arc::new(Notify::new());
+        let handle = WaiterHandle { woken: Notify::new(), owner: request.owner.clone(), client: Arc::clone(client) };
+        let handle = Arc::new(handle);
         let id = self
-            .change_queues(|queues| queues.join(&request.resources, request.kind.into(), owner, Arc::clone(&woken)))?;
-        Ok(Position { queues: &self.queues, id, woken, has_left: false })
+            .change_queues(|queues| queues.join(&request.resources, request.kind.into(), owner, Arc::clone(&handle)))?;
+        Ok(Position { queues: &self.queues, id, handle, has_left: false })
     }
 }
 
@@ -151,7 +173,7 @@ impl Coordinator {
 pub(super) struct Position<'a> {
     queues: &'a WaitQueues,
     pub(super) id: WaiterId,
-    pub(super) woken: Arc<Notify>,
+    pub(super) handle: Arc<WaiterHandle>,
     has_left: bool,
 }
 

@@ -116,7 +116,7 @@ impl<'a> Waiter<'a> {
                 Step::Attempt(reserved) | Step::Poll(reserved) => Box::pin(self.attempt(reserved)).await,
                 Step::TakeOver => Box::pin(self.take_over()).await,
                 Step::Pause if self.is_first => {
-                    self.position.woken.notified().await;
+                    self.position.handle.woken.notified().await;
                     Continue(())
                 }
                 Step::Sleep | Step::Pause => self.sleep().await,
@@ -137,7 +137,7 @@ impl<'a> Waiter<'a> {
         let until = if self.may_hold { self.deadline.min(Instant::now() + QUEUE_RETRY_MAX) } else { self.deadline };
         tokio::select! {
             biased;
-            () = self.position.woken.notified() => {}
+            () = self.position.handle.woken.notified() => {}
             () = self.client.wait_cancelled() => {}
             () = sleep_until(until) => {}
         }
@@ -184,7 +184,7 @@ impl<'a> Waiter<'a> {
 
         let is_closed = async {
             while !coordinator.queues.is_closed() {
-                self.position.woken.notified().await;
+                self.position.handle.woken.notified().await;
             }
         };
         let has_recovered = tokio::select! {
@@ -225,7 +225,7 @@ impl<'a> Waiter<'a> {
                 entered = &mut entering => break entered,
                 () = client.wait_cancelled(), if !self.is_first => return Break(Waited::Abandoned),
                 () = client.wait_cancelled() => break coordinator.enter(client, &resources).await,
-                () = self.position.woken.notified() => if coordinator.queues.is_closed() {
+                () = self.position.handle.woken.notified() => if coordinator.queues.is_closed() {
                     return Break(Waited::Rejected(JoinError::Closed));
                 },
             }

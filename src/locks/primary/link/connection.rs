@@ -254,7 +254,7 @@ impl Connection {
     /// if the server has sent nothing for the silence timeout.
     pub fn handle_timeout(&mut self, now: Instant) {
         let inbox = &self.link.inbox;
-        inbox.status.unknown.add(self.pipeline.sweep(now));
+        inbox.status.unknown.add(self.pipeline.sweep(now, self.link.settings.fair_timeout));
         // Operations whose deadline passed in the backlog were never sent.
         self.backlog.take_due(now).into_iter().for_each(|queued| inbox.timed_out(queued));
         if self.silence_deadline().is_some_and(|deadline| deadline <= now) {

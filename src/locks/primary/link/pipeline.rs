@@ -451,19 +451,26 @@ impl Pipeline {
 
     /// Casts a silent vote for each operation whose deadline has passed, and returns their number. The operations stay
     /// in the pipeline, because their replies may still arrive.
-    pub(crate) fn sweep(&mut self, now: Instant) -> u64 {
-        self.fail_where(|deadline| deadline <= now, |queued| NoVoteReason::TimedOut(queued.timeout))
+    ///
+    /// Those that allowed less time than `fair_timeout` are not counted, since that is no fault of the primary.
+    pub(crate) fn sweep(&mut self, now: Instant, fair_timeout: Duration) -> u64 {
+        self.fail_where(|deadline| deadline <= now, |queued| NoVoteReason::TimedOut(queued.timeout), fair_timeout)
     }
 
     /// After the connection is lost, casts a silent vote for each operation that a lock command still waits for, and
     /// returns their number.
     pub(crate) fn lose(&mut self, reason: &NoVoteReason) -> u64 {
-        self.fail_where(|_| true, |_| reason.clone())
+        self.fail_where(|_| true, |_| reason.clone(), Duration::ZERO)
     }
 
     /// Casts a silent vote for each operation whose deadline satisfies `is_due`, and returns their number. A stalled
     /// server leaves many operations in flight, so only batches that may contain such a deadline are scanned.
-    fn fail_where(&mut self, is_due: impl Fn(Instant) -> bool, reason: impl Fn(&Queued) -> NoVoteReason) -> u64 {
+    fn fail_where(
+        &mut self,
+        is_due: impl Fn(Instant) -> bool,
+        reason: impl Fn(&Queued) -> NoVoteReason,
+        fair_timeout: Duration,
+    ) -> u64 {
         let mut silent = 0;
         self.earliest = None;
         for batch in self.batches.range_mut(self.expired_batches..).chain(iter::once(&mut self.open)) {
@@ -475,7 +482,7 @@ impl Pipeline {
                         queued.deadline = None;
                         let reason = reason(queued);
                         if queued.operation.exchange_mut().cancel(Cancelled::Silent, reason.clone()) {
-                            silent += 1;
+                            silent += u64::from(queued.timeout >= fair_timeout);
                             self.votes.add(Some(&reason));
                         }
                     }

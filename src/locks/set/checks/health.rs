@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use crate::lock::Quorum;
-use crate::primary::members::SetWait;
+use crate::primary::members::{Excess, Membership, SetWait};
 use crate::primary::{LastError, PrimaryState};
 use crate::set::{Primaries, PrimarySnapshot};
 
@@ -27,7 +27,9 @@ impl Primaries {
             obstacles.extend(self.rehearsals.finding());
         }
         obstacles.extend(self.durability_obstacle());
-        Snapshot { primaries, voting, quorum, ready, keeps_locks, wait, obstacles }
+        let of_members = |known: &Membership| (Some(known.quarantine()), known.max_ttl_excess(self.now()));
+        let (pause, max_ttl_excess) = self.shared().map(|shared| shared.read(of_members)).unwrap_or_default();
+        Snapshot { primaries, voting, quorum, ready, keeps_locks, wait, obstacles, pause, max_ttl_excess }
     }
 }
 
@@ -48,6 +50,9 @@ pub struct Snapshot {
     pub wait: Option<SetWait>,
     /// Why no primary should be restarted now.
     pub obstacles: Vec<Obstacle>,
+    /// For how long a majority's data loss would pause locks; `None` with `quarantine: off`.
+    pub pause: Option<Duration>,
+    pub max_ttl_excess: Option<Excess>,
 }
 
 impl Snapshot {

@@ -619,6 +619,11 @@ impl RefillWire {
 
     /// Sets the refill status that operators see for the target; `None` if it needs no refill.
     pub(crate) fn show(&self, status: Option<RefillStatus>) {
+        // A new set has no locks to copy.
+        let is_new =
+            || self.members.read(|known| known.wait(self.clock.now())).is_some_and(|wait| !wait.follows_loss());
+        let status = status.filter(|it| !matches!(it, RefillStatus::Blocked(RefillError::FewSources(..))) || !is_new());
+
         let before = std::mem::replace(&mut *locked(&self.status), status.clone());
         if is_barred(before.as_ref()) != is_barred(status.as_ref()) {
             self.members.change(|known| known.set_unrefillable(self.node, is_barred(status.as_ref())));

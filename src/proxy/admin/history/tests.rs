@@ -24,6 +24,7 @@ fn observed(at: u64, state: PrimaryState, since: u64) -> Observation {
         failed_acquisitions: 0,
         failed_adopted: 0,
         failed_others: 0,
+        failed_short: 0,
         relayed: 0,
         waiters: 0,
         p99_us: 0,

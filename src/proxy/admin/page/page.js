@@ -1,4 +1,4 @@
-// Polls /state every two seconds and renders it. Lock and client names are untrusted, so they are only inserted as text.
+// Polls /state and /locks every two seconds and renders them. Lock and client names are untrusted, so they are only inserted as text.
 "use strict";
 
 const POLL_INTERVAL_MS = 2000;
@@ -30,8 +30,20 @@ function fill(element, content, attributes) {
 const make = (name, content, attributes = {}) => fill(document.createElement(name), content, attributes);
 const makeSvg = (name, content, attributes) => fill(document.createElementNS("http://www.w3.org/2000/svg", name), content, attributes);
 
+/** Replaces an element's children, unless the user has selected text in it. */
+function put(id, ...children) {
+  const selection = document.getSelection();
+  if (selection.isCollapsed || !selection.containsNode(at(id), true)) at(id).replaceChildren(...children.map(escapeBidi));
+}
+
+/** The address of this proxy, for the commands that the page suggests. */
+let via = "";
+
 /** Shows the commands that a message quotes in backticks as code. */
-const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? make("code", part) : part));
+function withCode(text) {
+  const command = (words) => make("code", words.startsWith("redlock-proxy ") ? `${words} --via ${via}` : words);
+  return text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? command(part) : part));
+}
 
 const count = (number) => number.toLocaleString("en");
 const one = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
@@ -93,8 +105,9 @@ function problems(state) {
   if (voting >= quorum && voting < primaries.length) {
     add("warn", but("not every primary votes"), votes(state));
   }
+  if (primaries.some(isDown)) add(canLock ? "warn" : "bad", but("a primary is down"), remedy(state));
   for (const { text, is_latent: isLatent } of state.obstacles) {
-    const isNews = isLatent || (canLock && voting < primaries.length);
+    const isNews = isLatent || (canLock && voting < primaries.length && !primaries.some(isDown));
     if (isNews) add("warn", but("a restart is not safe"), `Do not restart a primary: ${text}.`);
   }
   for (const { text, has_ended: hasEnded } of state.ending) {
@@ -106,13 +119,22 @@ function problems(state) {
   return ["bad", "warn"].flatMap((level) => found.filter((problem) => problem.level === level));
 }
 
+const isDown = (primary) => primary.state === "down";
+
+/** Says what to do about the primaries that are down. */
+function remedy({ primaries, voting, quorum }) {
+  const down = primaries.filter(isDown).map((primary) => primary.address);
+  const start = `Start ${down.join(" and ")} again, or remove the cause on ${down.length > 1 ? "their cards" : "its card"}; do not restart the others.`;
+  return voting >= quorum ? start : `${start} If too many are gone for good, run \`redlock-proxy primaries begin\`.`;
+}
+
 const votes = (state) => `${state.voting} of ${state.primaries.length} primaries vote, ${state.quorum} must agree.`;
 
 function showVerdict(level, headline, sentences) {
   at("status").setAttribute("data-level", level);
-  at("verdict").replaceChildren(headline);
-  at("reasons").replaceChildren(...sentences.filter(Boolean).map((sentence) => make("p", withCode(sentence))));
-  document.title = `${SYMBOLS[level]} redlock-proxy`;
+  put("verdict", headline);
+  put("reasons", ...sentences.filter(Boolean).map((sentence) => make("p", withCode(sentence))));
+  document.title = `${SYMBOLS[level]} redlock-proxy ${at("name").textContent}`;
 }
 
 function showStatus(state) {
@@ -181,13 +203,15 @@ function upstreamCard({ state, address, problem: cause, since_s: since }) {
   ]);
 }
 
-function showServers({ primaries, quorum, upstream }) {
+function showServers({ primaries, quorum, upstream, pause_s: pause, max_ttl_note: note }) {
   const roles = [
     primaries.length > 0 && `A lock is granted when ${quorum} of the ${primaries.length} primaries agree.`,
+    pause && `If a majority loses its data, locks pause for ${duration(pause)}.`,
+    note && `${capitalize(note)}.`,
     upstream ? "Ordinary Redis commands go to the upstream." : "There is no upstream: this proxy serves only locks.",
   ];
-  at("roles").replaceChildren(roles.filter(Boolean).join(" "));
-  at("servers").replaceChildren(...primaries.map(primaryCard), ...(upstream ? [upstreamCard(upstream)] : []));
+  put("roles", ...withCode(roles.filter(Boolean).join(" ")));
+  put("servers", ...primaries.map(primaryCard), ...(upstream ? [upstreamCard(upstream)] : []));
 }
 
 // The graphs
@@ -204,7 +228,7 @@ function graph(values, capacity) {
 function showFigures({ samples, counters, upstream, latency_us: micros }) {
   const capacity = Math.max(MIN_GRAPH_SAMPLES, samples.ms.length);
   const minutes = Math.round(capacity / 60);
-  at("span").replaceChildren(minutes > 1 ? `The last ${minutes} minutes` : "The last minute");
+  put("span", minutes > 1 ? `The last ${minutes} minutes` : "The last minute");
   const figure = (name, value, values, caption, attributes) =>
     make("div", [make("dt", name), make("dd", [value, graph(values, capacity), make("small", caption)])], attributes);
   const perSecond = (name, series, attributes) => {
@@ -213,7 +237,7 @@ function showFigures({ samples, counters, upstream, latency_us: micros }) {
   };
   const level = failureLevel(samples);
   const median = micros.p50 ? `median ${latency(micros.p50)}` : "no recent lock";
-  at("figures").replaceChildren(
+  put("figures",
     perSecond("Locks granted", "granted"),
     perSecond("Refused: held", "refused"),
     perSecond("Failed: no quorum", "failed", level ? { "data-level": level } : sum(samples.failed) > 0 ? { class: "failures" } : {}),
@@ -228,33 +252,31 @@ function showFigures({ samples, counters, upstream, latency_us: micros }) {
 /** Words that a table's header gives on a wide screen, and that each cell repeats on a phone. */
 const unit = (text) => make("span", text, { class: "unit" });
 const numberCell = (content) => make("td", content, { class: "number" });
-const nameCell = (text) => make("td", text === "" ? "(empty name)" : text);
-const client = (who) => (who ? [who.address, who.name].filter(Boolean).join(" ") : "gone");
 
-function showTable(id, rows, total) {
-  at(id).tBodies[0].replaceChildren(...rows.map((cells) => make("tr", cells)));
-  at(id).hidden = rows.length === 0;
-  at(`no-${id}`).hidden = rows.length > 0;
-  return total ? `(${count(total)})` : "";
+function lockRow(lock) {
+  const others = lock.waiters - lock.first_waiters.length;
+  const more = others > 0 && make("small", lock.first_waiters.length > 0 ? `and ${count(others)} more` : count(others));
+  return make("tr", [
+    make("td", [lock.key, lock.kind && make("small", lock.kind)]),
+    make("td", [lock.owner ?? make("code", lock.fingerprint), lock.client && make("small", lock.client)]),
+    numberCell([unit("held for "), lock.age_ms === null ? "unknown" : duration(lock.age_ms / 1000)]),
+    numberCell([unit("ends in "), lock.left_ms === null ? "never" : duration(lock.left_ms / 1000)]),
+    make("td", [lock.waiters > 0 && unit("waiting:"), ...lock.first_waiters.map((name) => make("div", name)), more]),
+  ]);
 }
 
-function holderCells(holder) {
-  if (!holder) return [make("td", "not known yet"), numberCell([])];
-  const name = { shared: "readers", permits: "all permits are held" }[holder.mode] ?? holder.owner ?? make("code", holder.fingerprint);
-  const age = `${holder.age_is_exact ? "" : "at least "}${duration(holder.age_ms / 1000)}`;
-  return [make("td", [name, holder.client && make("small", client(holder.client))]), numberCell([unit("held for "), age])];
+function locksNote({ locks, error, is_partial: isPartial, follows_loss: followsLoss }, filter) {
+  if (error) return `The locks cannot be listed: ${error}`;
+  if (followsLoss) return "The set may have lost data. This is what any member still has.";
+  if (isPartial) return "There may be more. Enter a lock's whole name, or run `redlock-proxy locks`.";
+  if (locks.length === 0) return filter ? "No held lock has such a name." : "No lock is held.";
+  return `${one(locks.length, "holder")}, through any proxy.`;
 }
 
-function showTables({ queues, sessions, counters }) {
-  const queue = ({ key, holder, waiters }) => [nameCell(key), ...holderCells(holder), numberCell([count(waiters), unit(" waiting")])];
-  at("waiters").replaceChildren(showTable("queues", queues.map(queue), counters.waiters));
-
-  const session = (lock) =>
-    [nameCell(lock.key), make("td", lock.owner), make("td", client(lock.client)), numberCell([unit("valid for "), duration(lock.valid_ms / 1000)])];
-  const held = Math.max(counters.session_locks, sessions.length);
-  at("held").replaceChildren(showTable("sessions", sessions.map(session), held));
-  at("more-sessions").replaceChildren(held > sessions.length ? `And ${count(held - sessions.length)} more.` : "");
-  at("lost-sessions").replaceChildren(counters.session_lost ? `${one(counters.session_lost, "session lock")} lost since the start.` : "");
+function showLocks(list, filter) {
+  put("locks-note", ...withCode(locksNote(list, filter)));
+  put("locks", ...list.locks.map(lockRow));
+  at("locks-frame").hidden = at("locks").rows.length === 0;
 }
 
 function showEvents(events) {
@@ -262,33 +284,61 @@ function showEvents(events) {
     const what = make("span", [text, times > 1 && make("span", ` × ${count(times)}`, { class: "count" })]);
     return make("li", [make("b", SYMBOLS[level]), what, make("span", `${duration(ago)} ago`, { class: "count" })], { "data-level": level });
   };
-  at("events").replaceChildren(...events.map(item));
+  put("events", ...events.map(item));
 }
 
 function show(state) {
-  at("about").replaceChildren(`version ${state.version}, running for ${duration(state.uptime_s)}, ${one(state.clients, "client")}`);
+  via = state.via;
+  put("name", `on ${state.name}`);
+  put("about", `version ${state.version}, running for ${duration(state.uptime_s)}, ${one(state.clients, "client")}`);
   showStatus(state);
   showServers(state);
   showFigures(state);
-  showTables(state);
   showEvents(state.events);
-  at("seen").replaceChildren(`As of ${new Date().toLocaleTimeString()}; refreshed every ${POLL_INTERVAL_MS / 1000} seconds.`);
+  put("advice", ...withCode("This page is read-only. To release a stuck lock, run `redlock-proxy break KEY`; it shows the holder and asks first."));
+  put("seen", `As of ${new Date().toLocaleTimeString()}; refreshed every ${POLL_INTERVAL_MS / 1000} seconds.`);
 }
 
-let hasResponded = false;
+// Polling
 
-async function poll() {
+async function get(path) {
+  // A page that was opened with a password in its address may not fetch a relative one.
+  const answer = await fetch(new URL(path, location.origin + location.pathname), { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
+  return answer.json();
+}
+
+let respondedAt = null;
+
+async function pollState() {
   try {
-    const answer = await fetch("state", { signal: AbortSignal.timeout(TIMEOUT_MS) });
-    if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
-    show(await answer.json());
-    hasResponded = true;
-    document.body.setAttribute("class", "");
+    show(await get("state"));
+    respondedAt = Date.now();
+    document.body.className = "";
   } catch (error) {
-    showVerdict("bad", "The proxy does not respond", [hasResponded ? "The data below is from its last response." : String(error.message)]);
-    document.body.setAttribute("class", "old");
+    const age = respondedAt && `The data below is ${duration((Date.now() - respondedAt) / 1000)} old.`;
+    showVerdict("bad", "The proxy does not respond", [age ?? String(error.message)]);
+    document.body.className = "old";
   }
-  setTimeout(poll, POLL_INTERVAL_MS);
+  setTimeout(pollState, POLL_INTERVAL_MS);
 }
 
-poll();
+/** Ends the pause before the next request for locks. */
+let hurry = () => {};
+
+async function pollLocks() {
+  for (;;) {
+    const filter = at("filter").value;
+    // This costs the primaries something, so a tab in the background does not ask.
+    if (!document.hidden) {
+      await get(`locks?${encodeURIComponent(filter.toWellFormed())}`).then(
+        (list) => showLocks(list, filter),
+        () => put("locks-note", "The list is out of date."),
+      );
+    }
+    if (filter === at("filter").value) await new Promise((resolve) => setTimeout((hurry = resolve), POLL_INTERVAL_MS));
+  }
+}
+
+at("filter").addEventListener("input", () => hurry());
+pollState().then(pollLocks);

@@ -25,7 +25,6 @@ fn all_subcommands_accept_the_same_proxy_arguments() {
         let parsed = Arguments::try_parse_from([&["redlock-proxy"], line].concat()).ok()?;
         let proxies = match parsed.command? {
             Command::Ping(ping) => ping.proxies,
-            Command::Locks(locks) => locks.proxies,
             Command::Break(lock) => lock.proxies,
             Command::Primaries(PrimariesArgs { action, proxies, .. }) => match action {
                 Some(PrimariesAction::Apply { proxies, .. } | PrimariesAction::Begin { proxies, .. }) => proxies,
@@ -35,7 +34,7 @@ fn all_subcommands_accept_the_same_proxy_arguments() {
         };
         Some(proxies.named().join(" "))
     };
-    for line in [&["ping"][..], &["locks"], &["break", "key"], &["primaries"], &["primaries", "apply"]] {
+    for line in [&["ping"][..], &["break", "key"], &["primaries"], &["primaries", "apply"]] {
         for (words, named) in [(&["a:1,b:2"][..], "a:1 b:2"), (&["--via", "a:1", "--via", "b:2"], "a:1 b:2")] {
             assert_eq!(asked(&[line, words].concat()).as_deref(), Some(named), "{line:?} {words:?}");
         }

@@ -32,7 +32,6 @@ fn a_listed_lock_shows_no_token() {
         token: format!("worker:{digits}").into(),
         session: None,
         waiters: 2,
-        all_waiters: None,
         is_incomplete: false,
         details: None,
     };

@@ -10,7 +10,8 @@
 //! blocked (in `BLPOP`, say) on behalf of the departed client.
 //!
 //! During shutdown, a blocked command is ended with `CLIENT UNBLOCK`, because closing its connection could lose an
-//! element that it has just popped.
+//! element that it has just popped. If it has popped none, its client is closed without a reply, as by a server that stops. A
+//! null would claim that its timeout has passed, although it may have none.
 
 use std::mem;
 use std::sync::Arc;
@@ -381,14 +382,14 @@ impl Unblocker {
     async fn unblock(&self, upstreams: Arc<Upstreams>, id: u64) -> bool {
         let Ok(Opened { line, .. }) = upstreams.share(ConnectOptions::default()).await else { return false };
         let mut server = Conversation::new(line, READ_AHEAD_BYTES, 1);
-        match server.ask(&[b"CLIENT", b"UNBLOCK", id.to_string().as_bytes()]).await {
+        match server.ask(&[b"CLIENT", b"UNBLOCK", id.to_string().as_bytes(), b"ERROR"]).await {
             Ok(Answer::Integer(_)) => true,
             Ok(Answer::Error(answer)) => {
                 if !self.has_warned.swap(true, Ordering::Relaxed) {
                     let answer = printable(&answer, REASON_BYTES);
                     tracing::warn!(
                         answer,
-                        "the upstream refuses CLIENT UNBLOCK: blocked clients are closed, and an element popped at that moment may be lost"
+                        "the upstream refuses CLIENT UNBLOCK: blocked clients are half-closed. Dragonfly then loses no element, but another server may"
                     );
                 }
                 false
@@ -399,11 +400,24 @@ impl Unblocker {
 }
 
 impl UpstreamRelay {
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.mode.is_blocked()
+    }
+
+    /// Whether the last reply says only that the client's last command was cut short. A server without `CLIENT UNBLOCK` sends
+    /// null when its connection is half-closed.
+    pub(super) fn is_interruption(&self) -> bool {
+        let reply = self.replies.last_reply();
+        let is_empty = reply.starts_with(b"-UNBLOCKED") || matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
+        is_empty && self.mode.is_blocked() && !self.mode.expects_beyond(1)
+    }
+
     /// Starts unblocking the client's blocking command, if there is one, so that the client can be closed.
     pub(crate) fn unblock(&mut self, unblocker: &Arc<Unblocker>) {
         if !self.mode.is_blocked() || self.unblocking.is_some() || self.close_deadline.is_some() || self.has_unsent() {
             return;
         }
+        self.is_cut_short = true;
         let id = self.client_id;
         let unblocker = Arc::clone(unblocker);
         let upstreams = Arc::clone(&self.upstreams);

@@ -173,6 +173,12 @@ impl UpstreamRelay {
     /// Handles a complete upstream reply with the type byte `kind`: queues it for the client, or consumes it if it
     /// answers one of the proxy's own requests. Returns an event if the session must act.
     fn take_reply(&mut self, session: &SessionView<'_>, kind: u8) -> Option<RelayEvent> {
+        if self.is_cut_short && self.is_interruption() {
+            self.mode.answered(ReplyPreview { kind, bytes: self.replies.last_reply() });
+            self.replies.take_last();
+            return Some(RelayEvent::Close);
+        }
+
         self.client_state.answered(kind);
         if kind != b'>' {
             self.upstream_auth.answered(kind);

@@ -1,29 +1,35 @@
-//! Lists the held locks: for RLOCKS, and for the plan of RPRIMARIES BEGIN.
+//! Lists the held locks: for RLOCKS, the status page, and the plan of RPRIMARIES BEGIN.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use redlock_core::lock::Resource;
-use redlock_locks::coordinator::{ClientPresence, LockHolder, NoQuorum};
+use redlock_locks::coordinator::{ClientPresence, LockHolder, NoQuorum, grant_id};
 use redlock_locks::primary::{NoVoteReason, PrimaryState};
-use redlock_locks::set::PrimarySnapshot;
+use redlock_locks::set::{PrimarySnapshot, escaped};
 use redlock_resp::Reply;
 use tokio::time::timeout;
 
 use crate::adoption::guard;
 use crate::command::{GrantDetails, HeldLock, Rlocks, glob};
 use crate::config::User;
-use crate::limits::{CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES, PLAN_LISTING_TIME};
+use crate::limits::{
+    CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES, PERMITS_PER_READ, PLAN_LISTING_TIME, SHOWN_INSPECTIONS, SHOWN_LOCKS,
+    SHOWN_QUEUES, SHOWN_SCANS, SHOWN_SEARCH_TIME,
+};
 use crate::relay::client::UpstreamLink;
+use crate::router::Patterns;
 use crate::session::Service;
 
 /// The held locks that an RLOCKS command has found so far, and the remaining budget for its reply.
 struct Listing<'a> {
     service: &'a Arc<Service>,
     client: &'a ClientPresence,
-    user: Option<&'a User>,
+    /// The locks that the client may see; `None` for all.
+    visible: Option<&'a Patterns>,
     /// Where the upstream is asked whether the client may see an adopted lock.
     link: Option<&'a UpstreamLink>,
     locks: Vec<HeldLock>,
@@ -32,6 +38,9 @@ struct Listing<'a> {
     /// for their total size.
     remaining_count: usize,
     bytes: usize,
+    /// How many more `SCAN`s may be sent, and how many more names inspected.
+    scans: usize,
+    inspections: usize,
     /// Whether the scans have ended, and have left out no primary that could reveal another lock.
     is_finished: bool,
 }
@@ -62,9 +71,44 @@ pub(in crate::session) async fn list(
 ) -> Reply {
     let mut listing = Listing { link, ..Listing::new(command.count, user, service, client) };
     match listing.fill(&command).await {
-        Ok(()) => Rlocks::found(listing.locks),
+        Ok(()) => {
+            service.details.complete(&mut listing.locks).await;
+            Rlocks::found(listing.locks)
+        }
         Err(error) => Reply::Error(error.into()),
     }
+}
+
+/// The locks for the status page.
+pub(crate) struct Overview {
+    pub(crate) locks: Vec<HeldLock>,
+    /// Whether the search has ended before it had seen all locks.
+    pub(crate) is_partial: bool,
+}
+
+/// Lists the `visible` locks whose names contain `filter`, with a bounded amount of work. The lock of exactly that name, and those
+/// with the most waiters, are read first, so they are listed however many keys the primaries have.
+pub(crate) async fn overview(filter: &[u8], visible: &Patterns, service: &Arc<Service>) -> Result<Overview, String> {
+    let pattern = [b"*", &escaped(filter)[..], b"*"].concat().into();
+    let command = Rlocks { pattern, count: SHOWN_LOCKS, owner: None, has_details: true };
+    let client = ClientPresence::default();
+    let mut listing = Listing {
+        visible: Some(visible),
+        scans: SHOWN_SCANS,
+        inspections: SHOWN_INSPECTIONS,
+        ..Listing::new(SHOWN_LOCKS, None, service, &client)
+    };
+
+    let named = Resource::new(filter, service.limits.key_bytes).ok().filter(|_| !filter.is_empty());
+    let first = named.into_iter().chain(service.coordinator.most_awaited(SHOWN_QUEUES)).collect();
+    let search = async {
+        listing.add(first, &command).await.map_err(NoQuorum::into_text)?;
+        listing.fill(&command).await
+    };
+    timeout(SHOWN_SEARCH_TIME, search).await.unwrap_or(Ok(()))?;
+
+    service.details.complete(&mut listing.locks).await;
+    Ok(Overview { is_partial: !listing.is_finished || listing.is_full(), locks: listing.locks })
 }
 
 /// Returns up to `count` locks that are found quickly. Scanning a primary with application data can take minutes, so
@@ -86,12 +130,14 @@ impl<'a> Listing<'a> {
         Self {
             service,
             client,
-            user,
+            visible: user.map(|user| &user.rights.inspect),
             link: None,
             locks: Vec::new(),
             names: HashSet::new(),
             remaining_count: count,
             bytes: LISTED_LOCKS_BYTES.min(service.limits.output_buffer_bytes / 2),
+            scans: usize::MAX,
+            inspections: usize::MAX,
             is_finished: false,
         }
     }
@@ -143,47 +189,65 @@ impl<'a> Listing<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.remaining_count == 0 || self.bytes == 0
+        [self.remaining_count, self.bytes, self.scans, self.inspections].contains(&0)
     }
 
     /// Scans the primary at `index` for locks that `command` asks for, and adds them to the reply that is being
     /// built. The permits of a semaphore are found too, since their keys end in the semaphore's name.
     async fn read(&mut self, index: usize, command: &Rlocks) -> Result<(), ListError> {
-        let user = self.user;
-        let pattern = &*command.pattern;
-        let is_wanted = |name: &Resource| {
-            let name = name.lock_name();
-            glob::matches_key(pattern, name) && user.is_none_or(|user| user.rights.inspect.matches(name))
-        };
         let primaries = self.service.applicable.as_ref().ok_or(NoVoteReason::NotConnected)?;
-        let mut keys = primaries.scan(index, &[b"*", pattern].concat()).await?;
+        let mut keys = primaries.scan(index, &[b"*", &*command.pattern].concat()).await?;
         while !self.is_full()
             && let Some(names) = keys.next().await?
         {
             let longest = self.service.limits.key_bytes;
-            let unseen = names.into_iter().filter(|name| !self.names.contains(name));
-            let resources: Vec<_> =
-                unseen.filter_map(|name| Resource::of_record(name, longest).ok()).filter(&is_wanted).collect();
-            let service = self.service;
-            let client = self.client;
-            let link = self.link;
-            let reads = stream::iter(resources).map(|name| read_holders(service, client, link, command, name));
-            let mut found = reads.buffer_unordered(CONCURRENT_INSPECTIONS);
-            while !self.is_full()
-                && let Some((name, locks)) = found.try_next().await.map_err(ListError::Holders)?
-            {
-                // A scan may return the same key twice.
-                if locks.is_empty() || !self.names.insert(Bytes::copy_from_slice(name.as_bytes())) {
-                    continue;
-                }
-                for lock in locks.into_iter().take(self.remaining_count) {
-                    self.remaining_count -= 1;
-                    self.bytes = self.bytes.saturating_sub(lock.reply_bytes());
-                    self.locks.push(lock);
-                }
+            let names = names.into_iter().filter_map(|name| Resource::of_record(name, longest).ok()).collect();
+            self.add(names, command).await.map_err(ListError::Holders)?;
+            self.scans -= 1;
+        }
+        Ok(())
+    }
+
+    /// Adds the holders of those `names` that `command` asks for.
+    async fn add(&mut self, mut names: Vec<Resource>, command: &Rlocks) -> Result<(), NoQuorum> {
+        names.retain(|record| {
+            let name = record.lock_name();
+            let is_visible = self.visible.is_none_or(|visible| visible.matches(name));
+            is_visible && glob::matches_key(&command.pattern, name) && !self.names.contains(record.as_bytes())
+        });
+        if command.owner.is_some() {
+            names = self.without_other_owners(&names, command).await;
+        }
+
+        let Self { service, client, link, .. } = *self;
+        let reads = stream::iter(names).map(|name| read_holders(service, client, link, command, name));
+        let mut found = reads.buffer_unordered(CONCURRENT_INSPECTIONS);
+        while !self.is_full()
+            && let Some((name, locks)) = found.try_next().await?
+        {
+            self.inspections -= 1;
+            // A scan may return the same key twice.
+            if locks.is_empty() || !self.names.insert(Bytes::copy_from_slice(name.as_bytes())) {
+                continue;
+            }
+            for lock in locks.into_iter().take(self.remaining_count) {
+                self.remaining_count -= 1;
+                self.bytes = self.bytes.saturating_sub(lock.reply_bytes());
+                self.locks.push(lock);
             }
         }
         Ok(())
+    }
+
+    /// Drops the names that a quorum holds for another owner. A few commands show that for a whole page of names.
+    async fn without_other_owners(&self, names: &[Resource], command: &Rlocks) -> Vec<Resource> {
+        let reads = names.chunks(PERMITS_PER_READ.into()).map(|names| self.service.coordinator.read_holders(names));
+        let records = join_all(reads).await.into_iter().flatten();
+
+        // A shared lock reads as absent or empty.
+        let may_be_wanted =
+            |record: &Option<Bytes>| record.as_ref().is_none_or(|it| it.is_empty() || command.wants(it));
+        names.iter().zip(records).filter(|(_, record)| may_be_wanted(record)).map(|(name, _)| name.clone()).collect()
     }
 }
 
@@ -205,13 +269,18 @@ async fn read_holders(
     let Some(mode) = found.mode else { return Ok((name, Vec::new())) };
     let lock = name.client_name().into_owned();
     let waiters = service.coordinator.waiters(&lock);
-    let all_waiters = command.has_details.then(|| service.coordinator.all_waiters(&lock));
     let held = |LockHolder { resource, token, remaining, client }| {
         let session = service.client_name(client);
         let details = command.has_details.then(|| {
             let known = service.coordinator.known_grant(&resource, &token);
             let age = known.as_ref().map(|known| service.clock.now().since(known.granted_at));
-            GrantDetails { age, client: session.clone().or_else(|| Some(known?.client?.to_string())) }
+            GrantDetails {
+                grant: grant_id(resource.as_bytes(), &token),
+                age,
+                client: session.clone().or_else(|| Some(known?.client?.to_string())),
+                all_waiters: service.coordinator.all_waiters(&lock),
+                first_waiters: Vec::new(),
+            }
         });
         HeldLock {
             resource: lock.clone(),
@@ -220,7 +289,6 @@ async fn read_holders(
             token,
             session,
             waiters,
-            all_waiters,
             is_incomplete: found.is_incomplete,
             details,
         }

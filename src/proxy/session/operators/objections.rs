@@ -19,7 +19,7 @@ use redlock_locks::set::health::{Cause, Obstacle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::limits::PEERS;
+use crate::limits::{OBJECTION_REFRESH, PEERS};
 
 pub(crate) struct Objections {
     coordinator: Arc<Coordinator>,
@@ -53,6 +53,10 @@ impl Objections {
         self.coordinator
             .hear_proxies(sender, |message| message.starts_with(b"spare?") || message.starts_with(b"objection"));
         while let Some((_, message)) = inbox.recv().await {
+            if message.starts_with(b"spare?") && objection(&primaries).is_some() {
+                // The last probe may predate a change that the asking proxy has just made.
+                let _ = timeout(OBJECTION_REFRESH, self.coordinator.read_markers()).await;
+            }
             self.receive(&message, &primaries);
         }
     }
@@ -65,8 +69,7 @@ impl Objections {
 
         match kind {
             "spare?" => {
-                let obstacles = primaries.judge(false).obstacles;
-                let Obstacle { text, .. } = obstacles.iter().find(|obstacle| obstacle.cause == Cause::FewVotes)?;
+                let text = objection(primaries)?;
                 self.coordinator.tell_proxies(format!("objection {id} at the proxy {}, {text}", self.own_name).into());
                 Some(())
             }
@@ -74,4 +77,10 @@ impl Objections {
             _ => None,
         }
     }
+}
+
+/// Returns why this proxy cannot spare a vote.
+fn objection(primaries: &Primaries) -> Option<String> {
+    let obstacles = primaries.judge(false).obstacles;
+    obstacles.into_iter().find(|obstacle| obstacle.cause == Cause::FewVotes).map(|obstacle| obstacle.text)
 }

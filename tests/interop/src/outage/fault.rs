@@ -7,7 +7,7 @@ use crate::route::Route;
 /// How long the applications work undisturbed before and after each fault.
 pub(crate) const CALM: Duration = Duration::from_secs(1);
 
-const RESTARTS: u32 = 5;
+const RESTARTS: u32 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -36,7 +36,7 @@ impl Fault {
         match self {
             Self::Killed => "the server is killed, and back after 2 s with its data",
             Self::Asleep => "the server does not answer for 3 s",
-            Self::Restarted => "the proxy is replaced 5 times; directly nothing happens",
+            Self::Restarted => "the proxy is replaced 10 times; directly nothing happens",
             Self::FailedOver => "the server's replica takes its place",
         }
     }

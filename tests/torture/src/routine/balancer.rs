@@ -80,7 +80,8 @@ fn settings(port: u16, proxies: &[(String, u16)], log: &str) -> String {
     assert!(!text.contains("10.0.0."), "an address of the shipped file is left:\n{text}");
 
     let logging = format!("log {log} format raw local0\n  option logasap\n  log-format '%ci:%cp %s'");
-    text.replace("maxconn 10000", "maxconn 1000").replace("bind :6379", &format!("{logging}\n  bind 127.0.0.1:{port}"))
+    text.replace("fd-hard-limit 20100", "maxconn 1000")
+        .replace("bind :6379", &format!("{logging}\n  bind 127.0.0.1:{port}"))
 }
 
 async fn read_log(log: UdpSocket, routes: watch::Sender<Routes>) {

@@ -14,7 +14,7 @@ fn grants_are_bounded_and_kept_while_they_are_renewed() {
     grants.extend(b"0", &token, at(20));
     grants.extend(b"0", &token, at(5));
     grants.sweep(at(10));
-    assert_eq!((count(), grants.find(b"0", &token).map(|grant| grant.granted_at)), (1, Some(at(1))));
+    assert_eq!((count(), grants.find(grant_id(b"0", &token)).map(|grant| grant.granted_at)), (1, Some(at(1))));
     grants.remove(b"0", &token);
     assert_eq!(count(), 0);
 }

@@ -229,7 +229,10 @@ fn grouped_operation_times_out_at_its_own_deadline() {
     connection.groups.flush(&mut out, &mut connection.pipeline);
     connection.pipeline.end_batch(now);
     let first = now + Duration::from_secs(1);
-    assert_eq!((connection.pipeline.earliest_deadline(), connection.pipeline.sweep(first)), (Some(first), 1));
+    assert_eq!(
+        (connection.pipeline.earliest_deadline(), connection.pipeline.sweep(first, std::time::Duration::ZERO)),
+        (Some(first), 1)
+    );
     assert_eq!(connection.answer(vec![Answer::Array(vec![Answer::Integer(1); 2])]).1, ["Silent", "Granted"]);
 }
 

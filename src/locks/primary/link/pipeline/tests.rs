@@ -178,7 +178,7 @@ async fn partly_answered_operation_times_out_and_keeps_its_place() {
     pipeline.end_batch(Instant::now());
     partly(&mut pipeline, Answer::Null);
     tokio::time::advance(NODE_TIMEOUT).await;
-    assert_eq!(pipeline.sweep(Instant::now()), 1);
+    assert_eq!(pipeline.sweep(Instant::now(), std::time::Duration::ZERO), 1);
     assert_eq!(votes.taken(), ["0 Silent", "0 Silent"]);
     pipeline.push(extension(&votes, 1));
     pipeline.end_batch(Instant::now());
@@ -222,7 +222,7 @@ async fn votes_time_out_when_due_in_any_write_order() {
     pipeline.push(extension(6, 20));
     for (after_ms, expired_batches) in [(9, ""), (10, "03"), (25, "6"), (30, "2"), (45, "5"), (60, "14"), (70, "")] {
         let earliest = pipeline.earliest_deadline();
-        let silent = pipeline.sweep(began + Duration::from_millis(after_ms));
+        let silent = pipeline.sweep(began + Duration::from_millis(after_ms), std::time::Duration::ZERO);
         let nodes: String = votes.taken().iter().filter_map(|vote| vote.chars().next()).collect();
         assert_eq!(nodes, expired_batches, "after {after_ms} ms");
         assert_eq!(silent, expired_batches.len() as u64);

@@ -16,7 +16,7 @@ end
 
 -- Returns the `max_ttl_ms` of a marker in its grace period, and nil for any other.
 function markers.max_ttl_in_grace(marker)
-  return tonumber(marker:match('^%S+ %S+ %S+ (%d+) .* grace$') or '')
+  return tonumber(marker:match('^%S+ %S+ %S+ (%d+).* grace$') or '')
 end
 
 -- Returns the marker as if another process had written it, and without a grace period.

@@ -1,0 +1,53 @@
+//! `/locks?FILTER`: the held locks as JSON, for the status page. It is not a stable interface, and contains no token.
+//!
+//! It is apart from `/state` because it queries the primaries, and the rest of the page must not wait for them.
+
+use std::sync::Arc;
+
+use percent_encoding::percent_decode_str;
+use redlock_core::lock::{LockMode, Token, fingerprint};
+use serde_json::{Value, json};
+
+use super::state::millis;
+use crate::command::{HeldLock, shown_name};
+use crate::router::Patterns;
+use crate::session::{Overview, Service, overview};
+
+pub(super) async fn locks(service: &Arc<Service>, query: Option<&str>, visible: &Patterns) -> Value {
+    if !service.coordinator.has_primaries() {
+        return json!({ "locks": [] });
+    }
+
+    let filter: Vec<u8> = percent_decode_str(query.unwrap_or_default()).collect();
+    match overview(&filter, visible, service).await {
+        Ok(Overview { mut locks, is_partial }) => {
+            locks.sort_unstable_by(|one, other| (&one.resource, &one.token).cmp(&(&other.resource, &other.token)));
+            json!({
+                "locks": locks.iter().map(lock).collect::<Value>(),
+                "is_partial": is_partial,
+                "follows_loss": locks.iter().any(|lock| lock.is_incomplete),
+            })
+        }
+        Err(error) => json!({ "locks": [], "error": error }),
+    }
+}
+
+fn lock(lock: &HeldLock) -> Value {
+    let name = |name: &String| shown_name(name.as_bytes());
+    let details = lock.details.as_ref();
+    json!({
+        "key": shown_name(lock.resource.as_bytes()),
+        "kind": match lock.mode {
+            LockMode::Exclusive => None,
+            LockMode::Shared => Some("shared"),
+            LockMode::Permit => Some("permit"),
+        },
+        "owner": Token::owner_in(&lock.token).map(shown_name),
+        "fingerprint": fingerprint(&lock.token),
+        "client": details.and_then(|it| it.client.as_ref()),
+        "age_ms": details.and_then(|it| it.age).map(millis),
+        "left_ms": lock.remaining.map(millis),
+        "waiters": details.map(|it| it.all_waiters),
+        "first_waiters": details.map(|it| it.first_waiters.iter().map(name).collect::<Value>()),
+    })
+}

@@ -1,0 +1,251 @@
+//! Completes a list of locks with what only other proxies know: when and to whom they granted a lock, and who waits there.
+//!
+//! A message has a head, `details? <ID>` or `details <ID>`, and then lines of words. Names are percent-encoded, and a grant is named
+//! by its [ID](redlock_locks::coordinator::grant_id), never by its token. Only a proxy that knows something answers.
+//!
+//! | line | meaning |
+//! |---|---|
+//! | `grants <lock> <grant>…` | Asks for these grants |
+//! | `waiters <lock>` | Asks for the waiters |
+//! | `grant <grant> <age in ms> <client>` | Describes a grant |
+//! | `queue <lock> <length> <arrival> <name> …` | Describes the sender's queue, and its first waiters |
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dashmap::DashMap;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use redlock_core::lock::{Moment, Resource, Token};
+use redlock_locks::coordinator::{Coordinator, KnownGrant};
+use redlock_locks::entropy::{Entropy, SystemEntropy};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+
+use crate::clients::Clients;
+use crate::command::HeldLock;
+use crate::limits::{DETAILS_MESSAGE_BYTES, NAMED_WAITERS, PEERS};
+use crate::telemetry::text;
+
+const QUESTION: &str = "details?";
+const ANSWER: &str = "details";
+/// Longer names would not fit into a message.
+const NAME_BYTES: usize = 1_024;
+const GRANTS_PER_LINE: usize = 100;
+/// How many messages are remembered, in order to ignore their copies from the other primaries.
+const REMEMBERED_MESSAGES: usize = 64;
+
+pub(crate) struct Details {
+    coordinator: Arc<Coordinator>,
+    clients: Arc<Clients>,
+    /// This proxy's open questions, by ID. Each gets the lines of the answers, with their senders.
+    open: DashMap<u64, mpsc::Sender<(u64, String)>>,
+}
+
+/// What the other proxies have yet to tell, and what they have told.
+#[derive(Default)]
+struct Inquiry {
+    unknown: HashSet<u64>,
+    /// The number of each lock's waiters at other proxies, as far as their notices show.
+    lengths: HashMap<Resource, usize>,
+    grants: HashMap<u64, (Duration, String)>,
+    /// By lock, and then by proxy.
+    queues: HashMap<Resource, HashMap<u64, Queue>>,
+}
+
+struct Queue {
+    length: usize,
+    /// Each waiter's arrival and name.
+    first: Vec<(u64, String)>,
+}
+
+impl Details {
+    pub(in crate::session) fn new(coordinator: &Arc<Coordinator>, clients: &Arc<Clients>) -> Arc<Self> {
+        Arc::new(Self { coordinator: Arc::clone(coordinator), clients: Arc::clone(clients), open: DashMap::new() })
+    }
+
+    /// Fills in the details of `locks`. A proxy that does not answer in time only leaves gaps.
+    pub(super) async fn complete(&self, locks: &mut [HeldLock]) {
+        let mut inquiry = Inquiry::default();
+        let lines = inquiry.ask_for(locks);
+        if !lines.is_empty() {
+            self.collect(lines, &mut inquiry).await;
+        }
+
+        for lock in locks {
+            let Some(details) = &mut lock.details else { continue };
+            if let Some((age, client)) = inquiry.grants.remove(&details.grant) {
+                details.age = Some(age);
+                details.client = Some(client);
+            }
+
+            let remote = inquiry.queues.get(&lock.resource).into_iter().flat_map(HashMap::values);
+            let mut waiters = self.coordinator.first_waiters(&lock.resource, NAMED_WAITERS);
+            waiters.extend(remote.flat_map(|queue| queue.first.clone()));
+            waiters.sort_unstable();
+            details.first_waiters = waiters.into_iter().take(NAMED_WAITERS).map(|(_, name)| name).collect();
+        }
+    }
+
+    async fn collect(&self, lines: Vec<String>, inquiry: &mut Inquiry) {
+        // A client that leaves cancels its question.
+        self.open.retain(|_, sender| !sender.is_closed());
+
+        let id = SystemEntropy.jitter();
+        let (sender, mut answers) = mpsc::channel(PEERS);
+        self.open.insert(id, sender);
+        self.send(QUESTION, id, lines);
+
+        let deadline = Instant::now() + self.coordinator.answer_time();
+        while !inquiry.is_answered()
+            && let Ok(Some((proxy, lines))) = timeout_at(deadline, answers.recv()).await
+        {
+            for line in lines.lines() {
+                inquiry.note(proxy, line);
+            }
+        }
+    }
+
+    /// Handles messages for as long as the proxy runs.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let (sender, mut inbox) = mpsc::channel(PEERS);
+        self.coordinator.hear_proxies(sender, |message| message.starts_with(ANSWER.as_bytes()));
+
+        let mut recent = VecDeque::new();
+        while let Some(received) = inbox.recv().await {
+            if !recent.contains(&received) {
+                self.receive(received.0, &received.1);
+                recent.truncate(REMEMBERED_MESSAGES);
+                recent.push_front(received);
+            }
+        }
+    }
+
+    /// Returns `None` if the message is malformed or irrelevant.
+    fn receive(&self, proxy: u64, message: &Bytes) -> Option<()> {
+        let (head, lines) = str::from_utf8(message).ok()?.split_once('\n')?;
+        let (kind, id) = head.split_once(' ')?;
+        let id = id.parse().ok()?;
+
+        if kind == QUESTION {
+            self.send(ANSWER, id, lines.lines().filter_map(|line| self.answer(line)).flatten());
+            return Some(());
+        }
+        self.open.get(&id)?.try_send((proxy, lines.to_owned())).ok()
+    }
+
+    /// Returns the lines that answer one line of a question.
+    fn answer(&self, line: &str) -> Option<Vec<String>> {
+        let mut words = line.split(' ');
+        let (kind, name) = (words.next()?, words.next()?);
+        let lock = lock_in(name)?;
+        if kind == "grants" {
+            return Some(self.describe_grants(&lock, &words.filter_map(|id| id.parse().ok()).collect()));
+        }
+
+        let length = Some(self.coordinator.waiters(&lock)).filter(|length| *length > 0)?;
+        let first = self.coordinator.first_waiters(&lock, NAMED_WAITERS);
+        let first: Vec<String> = first.iter().map(|(arrival, waiter)| format!("{arrival} {}", word(waiter))).collect();
+        Some(vec![format!("queue {name} {length} {}", first.join(" "))])
+    }
+
+    fn describe_grants(&self, lock: &Resource, wanted: &HashSet<u64>) -> Vec<String> {
+        let now = self.coordinator.clock().now();
+        let line = |id: u64, granted_at: Moment, client: &str| {
+            format!("grant {id} {} {}", now.since(granted_at).as_millis(), word(text(client.as_bytes())))
+        };
+
+        let owned = wanted.iter().filter_map(|id| {
+            let KnownGrant { granted_at, client } = self.coordinator.owned_grant(*id)?;
+            Some(line(*id, granted_at, &client?))
+        });
+        let bound = self.coordinator.bound_grants(lock).into_iter().filter(|(id, ..)| wanted.contains(id));
+        let bound = bound
+            .filter_map(|(id, granted_at, client)| Some(line(id, granted_at, &self.clients.find(client)?.named())));
+        owned.chain(bound).collect()
+    }
+
+    fn send(&self, kind: &str, id: u64, lines: impl IntoIterator<Item = String>) {
+        let mut lines = lines.into_iter().peekable();
+        while lines.peek().is_some() {
+            let mut message = format!("{kind} {id}");
+            while message.len() < DETAILS_MESSAGE_BYTES
+                && let Some(line) = lines.next()
+            {
+                message.push('\n');
+                message.push_str(&line);
+            }
+            self.coordinator.tell_proxies(message.into());
+        }
+    }
+}
+
+impl Inquiry {
+    /// Notes what other proxies may know of `locks`, and returns the lines that ask for it.
+    fn ask_for(&mut self, locks: &[HeldLock]) -> Vec<String> {
+        let mut grants: HashMap<&Resource, Vec<String>> = HashMap::new();
+        for lock in locks.iter().filter(|lock| lock.resource.as_bytes().len() <= NAME_BYTES) {
+            let Some(details) = &lock.details else { continue };
+            if details.age.is_none() && is_remembered(&lock.token) {
+                self.unknown.insert(details.grant);
+                grants.entry(&lock.resource).or_default().push(details.grant.to_string());
+            }
+            if details.all_waiters > lock.waiters {
+                self.lengths.insert(lock.resource.clone(), details.all_waiters - lock.waiters);
+            }
+        }
+
+        let mut lines: Vec<String> =
+            self.lengths.keys().map(|lock| format!("waiters {}", word(lock.as_bytes()))).collect();
+        for (lock, ids) in grants {
+            lines.extend(
+                ids.chunks(GRANTS_PER_LINE).map(|ids| format!("grants {} {}", word(lock.as_bytes()), ids.join(" "))),
+            );
+        }
+        lines
+    }
+
+    /// Returns `None` if the line is malformed.
+    fn note(&mut self, proxy: u64, line: &str) -> Option<()> {
+        let words: Vec<&str> = line.split(' ').collect();
+        match words[..] {
+            ["grant", id, age_ms, client] => {
+                let id = id.parse().ok()?;
+                self.grants.insert(id, (Duration::from_millis(age_ms.parse().ok()?), text_in(client)));
+                self.unknown.remove(&id);
+            }
+            ["queue", lock, length, ref first @ ..] => {
+                let waiter = |pair: &[&str]| Some((pair[0].parse().ok()?, text_in(pair[1])));
+                let queue =
+                    Queue { length: length.parse().ok()?, first: first.chunks_exact(2).filter_map(waiter).collect() };
+                self.queues.entry(lock_in(lock)?).or_default().insert(proxy, queue);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn is_answered(&self) -> bool {
+        let told =
+            |lock| self.queues.get(lock).into_iter().flat_map(HashMap::values).map(|queue| queue.length).sum::<usize>();
+        self.unknown.is_empty() && self.lengths.iter().all(|(lock, length)| told(lock) >= *length)
+    }
+}
+
+/// Whether the proxy that has granted this record remembers that.
+fn is_remembered(record: &Bytes) -> bool {
+    Token::owner_in(record).is_some() || Token::of_record(record).is_ok_and(|token| token.is_of_session())
+}
+
+fn word(name: impl AsRef<[u8]>) -> String {
+    percent_encode(name.as_ref(), NON_ALPHANUMERIC).to_string()
+}
+
+fn text_in(word: &str) -> String {
+    percent_decode_str(word).decode_utf8_lossy().into_owned()
+}
+
+fn lock_in(word: &str) -> Option<Resource> {
+    Resource::new(percent_decode_str(word).collect::<Vec<u8>>(), NAME_BYTES).ok()
+}
