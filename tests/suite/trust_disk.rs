@@ -282,7 +282,7 @@ async fn each_member_shows_which_settings_it_lacks() {
 
 #[tokio::test]
 async fn trust_in_each_disk_is_shown_in_a_browser() {
-    let fleet = Fleet::start_with(Kind::any_with(Feature::AppendOnlyFile), 3, ServerOptions::syncing()).await;
+    let mut fleet = Fleet::start_with(Kind::any_with(Feature::AppendOnlyFile), 3, ServerOptions::syncing()).await;
     let proxy = sealed(options(fleet.addresses()).set("admin.listen", "127.0.0.1:0")).await;
     fleet[0].config_set("appendfsync", "everysec").await;
 

@@ -87,7 +87,7 @@ async fn every_kind_of_lock_is_listed_as_text_and_can_be_found() {
 #[tokio::test]
 async fn a_refresh_keeps_the_selection_and_an_old_page_its_age() {
     let fleet = Fleet::start(Kind::any(), 3).await;
-    let (mut proxy, address) = start_with_admin(&fleet).await;
+    let (proxy, address) = start_with_admin(&fleet).await;
     granted(&proxy.command(&["RLOCK", "stuck", "60000"]).await);
     let mut page = Browser::open(&address).await;
     page.shows("locks", &["stuck"]).await;
