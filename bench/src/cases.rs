@@ -5,12 +5,14 @@ use std::time::Duration;
 use crate::connections::Connections;
 use crate::load::{Load, Pace};
 use crate::series::{Run, Series};
+use crate::stand::Stand;
 
 pub mod adopted;
 pub mod aims;
 pub mod applications;
 pub mod cluster;
 pub mod contended;
+pub mod costs;
 pub mod counts;
 pub mod crowd;
 pub mod dead;
@@ -19,7 +21,6 @@ pub mod etcd;
 pub mod fan_in;
 pub mod keeping;
 pub mod memory;
-pub mod options;
 pub mod overload;
 pub mod peers;
 pub mod redisson;
@@ -99,5 +100,14 @@ impl Plan {
             entrants.reverse();
         }
         (entrants.into_iter().map(|(series, _)| series).collect(), failed)
+    }
+}
+
+/// Describes the primaries for a section's title. Dragonfly gets its own sections, one for each number of threads.
+fn primaries(stand: &Stand) -> String {
+    let count = stand.fleet.len();
+    match stand.wait(stand.fleet[0].info("thread_count")) {
+        Some(threads) => format!("{count} {threads}-thread {} primaries", stand.fleet[0].kind()),
+        None => format!("{count} primaries"),
     }
 }

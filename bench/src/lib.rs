@@ -4,7 +4,7 @@
 //! as in the tests, and are cleaned up afterwards. A measurement that cannot be made panics.
 //!
 //! In reading order: [`wire`] encodes commands and parses replies, [`lines`] manages the connections, and [`load`]
-//! drives virtual clients over them. [`pairs`] and [`waiters`] are workloads through the proxy, and [`floor`] is the
+//! drives virtual clients over them. [`pairs`], [`steps`] and [`waiters`] are workloads through the proxy, and [`floor`] is the
 //! baseline without one. [`stand`] starts the servers, [`cases`] has the benchmarks, and [`results`] formats them.
 
 pub mod wire;
@@ -12,6 +12,7 @@ pub mod lines;
 pub mod load;
 pub mod connections;
 pub mod pairs;
+pub mod steps;
 pub mod paths;
 pub mod waiters;
 pub mod floor;

@@ -9,8 +9,8 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use bench::cases::{
-    Contestant, Plan, adopted, aims, applications, cluster, contended, counts, crowd, dead, distinct, etcd, fan_in,
-    keeping, memory, options, overload, peers, redisson, relay, renewals, routine, sites, trouble,
+    Contestant, Plan, adopted, aims, applications, cluster, contended, costs, counts, crowd, dead, distinct, etcd,
+    fan_in, keeping, memory, overload, peers, redisson, relay, renewals, routine, sites, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -78,8 +78,8 @@ enum Case {
     Aims,
     /// One key that all clients wait for
     Contended,
-    /// Locks with FENCE, SHARED and PERMITS
-    Options,
+    /// Each command and option, at the usual size and at ten times that
+    Costs,
     /// The CPU time of REXTEND, and of renewing SESSION locks
     Renewals,
     /// SET … NX and a script that releases, on adopted keys
@@ -186,7 +186,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Distinct => vec![distinct::measure(&stand(), &arguments.plan(&["1", "16", "64", "1x64", "256", "1000"]))],
         Case::Aims => vec![aims::measure(parts, plan, arguments.former.as_deref())],
         Case::Contended => vec![contended::measure(parts, plan, &waiters, arguments.former.as_deref())],
-        Case::Options => vec![options::measure(&stand(), plan)],
+        Case::Costs => vec![costs::measure(parts, plan)],
         Case::Renewals => vec![renewals::measure(&stand(), plan)],
         Case::Adopted => vec![adopted::measure(parts, plan, arguments.former.as_deref())],
         Case::Redisson => vec![redisson::measure(parts, plan)],

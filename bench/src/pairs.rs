@@ -13,8 +13,6 @@ pub enum Verb {
     Fence,
     /// The benchmark clients lock with `RLOCK … SHARED`.
     Shared,
-    /// The benchmark clients lock with `RLOCK … PERMITS 5`.
-    Permits,
     /// The benchmark clients lock with `SET … NX` and release with a compare-and-delete script. Their keys begin with
     /// `lock:`, so a proxy with `adopt: lock:*` serves them from the primaries.
     Adopted,
@@ -62,7 +60,6 @@ impl Pairs {
                 Verb::Plain => rlock(&[]),
                 Verb::Fence => rlock(&[b"FENCE"]),
                 Verb::Shared => rlock(&[b"SHARED"]),
-                Verb::Permits => rlock(&[b"PERMITS", b"5"]),
                 Verb::Adopted | Verb::Relayed => {
                     (vec![b"SET", key, VALUE, b"NX", b"PX", ttl], vec![b"EVAL", COMPARE_AND_DELETE, b"1", key])
                 }
@@ -82,11 +79,7 @@ impl Pairs {
             (Verb::Fence, None) => false,
             (_, fence) => fence.is_none(),
         };
-        let ending = match self.verb {
-            Verb::Shared => ".shared".len(),
-            Verb::Permits => ".0".len(),
-            _ => 0,
-        };
+        let ending = if self.verb == Verb::Shared { ".shared".len() } else { 0 };
         is_later && grant.token.len() == 40 + ending && (1..=self.ttl_ms).contains(&grant.validity_ms)
     }
 }

@@ -5,6 +5,7 @@
 //! a waiter only time. A script that saves data is refused.
 
 use bytes::Bytes;
+use redlock_resp::glob::PatternSet;
 
 use crate::glob_matches;
 use crate::one_key::deletes;
@@ -34,7 +35,7 @@ pub(super) enum CommandTarget {
 
 impl CommandTarget {
     /// Decides where the command `words`, called by a script on the key `lock`, runs. `patterns` are those of `adopt`.
-    pub(super) fn of(words: &[Bytes], lock: &[u8], patterns: &[Bytes]) -> Self {
+    pub(super) fn of(words: &[Bytes], lock: &[u8], patterns: &PatternSet) -> Self {
         let keys = match words {
             [name, keys @ ..] if deletes(name) => keys,
             [name, key, ..] if key != lock && is_deferrable(name) => std::slice::from_ref(key),

@@ -34,11 +34,12 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use redlock_core::lock::{FenceNumber, Moment, Resource};
-use redlock_resp::{CommandError, NextWord, Reply, Words, glob, parse_integer as integer, printable};
+use redlock_resp::glob::PatternSet;
+use redlock_resp::{CommandError, NextWord, Reply, Words, parse_integer as integer, printable};
 
 pub use self::deferred::DeferredWrite;
 pub use self::enclosing::OnFree;
-pub use self::hash_value::holder_in;
+pub use self::hash_value::{holder_in, is_hash};
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, is_hash_command, writes};
@@ -65,7 +66,7 @@ const SCRIPTING: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 /// `adopt_scripts`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Adopt {
-    patterns: Arc<[Bytes]>,
+    patterns: Arc<PatternSet>,
     /// How many of the last patterns are those of `adopt_pending`.
     pending_count: usize,
     scripts: HashMap<ScriptDigest, Form>,
@@ -79,7 +80,7 @@ impl Adopt {
     /// Creates the settings from the glob patterns of `adopt` and the script descriptions of `adopt_scripts`. Returns
     /// `None` if there are no patterns.
     pub fn new(patterns: Vec<String>, scripts: HashMap<ScriptDigest, Form>) -> Option<Self> {
-        let patterns: Arc<[Bytes]> = patterns.into_iter().map(Bytes::from).collect();
+        let patterns = Arc::new(patterns.into_iter().collect());
         let adopt = Self { patterns, pending_count: 0, scripts, protects_holder: false, has_shadows: true };
         (!adopt.patterns.is_empty()).then_some(adopt)
     }
@@ -97,17 +98,26 @@ impl Adopt {
 
     /// Returns the patterns of `adopt`.
     pub fn patterns(&self) -> &[Bytes] {
-        self.patterns.split_at(self.patterns.len() - self.pending_count).0
+        self.patterns.texts().split_at(self.patterns.texts().len() - self.pending_count).0
     }
 
     /// Returns the patterns of `adopt_pending`.
     pub fn pending_patterns(&self) -> &[Bytes] {
-        self.patterns.split_at(self.patterns.len() - self.pending_count).1
+        self.patterns.texts().split_at(self.patterns().len()).1
     }
 
     /// Whether `key` matches only patterns of `adopt_pending`.
     pub fn is_pending(&self, key: &[u8]) -> bool {
-        glob_matches(self.pending_patterns(), key) && !glob_matches(self.patterns(), key)
+        self.matches(key) && !self.is_adopted(key)
+    }
+
+    fn is_adopted(&self, key: &[u8]) -> bool {
+        self.positions_matching(key).any(|position| position < self.patterns().len()) && !redisson::is_auxiliary(key)
+    }
+
+    /// Returns the positions of the patterns that match `key`. Those of `adopt_pending` follow those of `adopt`.
+    pub fn positions_matching<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = usize> {
+        self.patterns.matching(key)
     }
 
     /// Returns whether `key` matches a pattern of `adopt` or `adopt_pending`.
@@ -126,12 +136,12 @@ impl Adopt {
 
     /// Returns whether `key` is the latch of an adopted lock, which is stored in that lock and not on the upstream.
     pub fn has_latch(&self, key: &[u8]) -> bool {
-        redisson::locks_of_latch(key).any(|lock| glob_matches(self.patterns(), lock))
+        redisson::locks_of_latch(key).any(|lock| self.is_adopted(lock))
     }
 
     /// Returns the key patterns of the `adopt` setting, joined by commas and truncated for the log.
     pub fn shown_patterns(&self) -> String {
-        shown(&self.patterns.join(&b","[..]))
+        shown(&self.patterns.texts().join(&b","[..]))
     }
 
     /// Returns the request's first argument that is an adopted key, or an empty slice if there is none. A script's text
@@ -264,8 +274,8 @@ fn xx_as_ifeq(mut words: Vec<Bytes>) -> Vec<Bytes> {
     words
 }
 
-fn glob_matches(patterns: &[Bytes], key: &[u8]) -> bool {
-    patterns.iter().any(|pattern| glob::matches_key(pattern, key)) && !redisson::is_auxiliary(key)
+fn glob_matches(patterns: &PatternSet, key: &[u8]) -> bool {
+    patterns.matches(key) && !redisson::is_auxiliary(key)
 }
 
 /// Formats a client's argument for an error or the log.

@@ -23,6 +23,9 @@ pub const SCRIPT_LOCALS: usize = 200;
 /// Maximum number of scripts cached for EVALSHA. Applies separately to loaded scripts and to those seen in EVAL.
 pub const SCRIPTS_CACHED: usize = 1_024;
 
+/// How many scripts a cache may have beyond [`SCRIPTS_CACHED`], before it evicts the excess at once.
+pub const SCRIPTS_EVICTED: usize = 32;
+
 /// Maximum number of writes to ordinary keys that a lock script, which the proxy interprets itself, may queue for the
 /// upstream to execute afterwards. The limit applies per script, and per connection together with the proxy's own
 /// requests in flight. Further writes are dropped and counted.

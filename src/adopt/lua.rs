@@ -19,6 +19,7 @@ mod value;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use redlock_resp::glob::PatternSet;
 use redlock_resp::{CommandError, Reply};
 
 use self::evaluator::Evaluation;
@@ -60,7 +61,7 @@ pub(super) struct Invocation {
     /// Whether the script may write: `ReadOnly` if it was called with `EVAL_RO` or `EVALSHA_RO`.
     pub(super) access: Access,
     /// The key patterns of the `adopt` setting. The script must not write adopted keys on the upstream.
-    pub(super) patterns: Arc<[Bytes]>,
+    pub(super) patterns: Arc<PatternSet>,
 }
 
 impl PartialEq for Lua {

@@ -1,9 +1,11 @@
 //! Resolves script digests, from the cache of texts that clients have sent or from the `adopt_scripts` setting. Also
 //! detects lock code among relayed requests, so that operators can see which keys could be adopted.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::{self, Write};
 use std::hash::{Hash, Hasher};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use redlock_resp::{CommandError, Head, NextWord, Words, parse_integer as integer
 
 use crate::hash_value::HashValue;
 use crate::hashes::hash_keys;
-use crate::limits::{HANDED_OVER_SCRIPTS, LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED};
+use crate::limits::{HANDED_OVER_SCRIPTS, LOCK_SCRIPT_BYTES, SCRIPT_BYTES, SCRIPTS_CACHED, SCRIPTS_EVICTED};
 use crate::lua::{self, Access, Invocation, Lua};
 use crate::one_key::{HeldKey, KeyChange, OneKey};
 use crate::{SHOWN_BYTES, shown};
@@ -78,8 +80,8 @@ impl fmt::Debug for ScriptDigest {
     }
 }
 
-/// A cache of the scripts seen on any connection. The oldest is evicted first; `NOSCRIPT` then makes the client resend
-/// it.
+/// A cache of the scripts seen on any connection. The least recently used is evicted first; `NOSCRIPT` then makes
+/// the client resend it.
 #[derive(Debug, Default)]
 pub struct ScriptTexts {
     /// The cached scripts that clients have sent with `SCRIPT LOAD` or have run on lock keys.
@@ -90,7 +92,14 @@ pub struct ScriptTexts {
 }
 
 #[derive(Debug, Default)]
-struct ScriptCache(RwLock<(HashMap<ScriptDigest, CachedScript>, VecDeque<ScriptDigest>)>);
+struct ScriptCache(RwLock<Cached>);
+
+#[derive(Debug, Default)]
+struct Cached {
+    scripts: HashMap<ScriptDigest, CachedScript>,
+    /// The number of scripts that were ever added. It serves as the cache's clock.
+    added: u64,
+}
 
 #[derive(Debug)]
 struct CachedScript {
@@ -99,6 +108,8 @@ struct CachedScript {
     is_lock_code: bool,
     parsed: Parsed,
     hash_keys: BTreeSet<Option<usize>>,
+    /// The value of [`Cached::added`] when it was last used.
+    last_use: AtomicU64,
 }
 
 /// A script's syntax tree, once it has run on an adopted lock.
@@ -120,30 +131,49 @@ impl CachedScript {
             text,
             hash_keys,
             parsed: Parsed::default(),
+            last_use: AtomicU64::new(0),
         }
+    }
+
+    fn last_use(&self) -> u64 {
+        self.last_use.load(Ordering::Relaxed)
     }
 }
 
 impl ScriptCache {
     fn find<T>(&self, digest: ScriptDigest, read: impl Fn(&CachedScript) -> T) -> Option<T> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).0.get(&digest).map(read)
+        let cached = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let script = cached.scripts.get(&digest)?;
+
+        // Threads that only read it do not contend for its cache line.
+        if script.last_use() != cached.added {
+            script.last_use.store(cached.added, Ordering::Relaxed);
+        }
+        Some(read(script))
     }
 
     fn keep(&self, text: &[u8]) -> ScriptDigest {
         let digest = ScriptDigest::of(text);
         if self.find(digest, |_| ()).is_none() {
             let script = CachedScript::new(digest, text);
-            let (scripts, order) = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
-            if scripts.insert(digest, script).is_none() {
-                order.push_back(digest);
-            }
-            if order.len() > SCRIPTS_CACHED
-                && let Some(oldest) = order.pop_front()
-            {
-                scripts.remove(&oldest);
-            }
+            self.0.write().unwrap_or_else(PoisonError::into_inner).add(digest, script);
         }
         digest
+    }
+}
+
+impl Cached {
+    fn add(&mut self, digest: ScriptDigest, script: CachedScript) {
+        self.added += 1;
+        self.scripts.insert(digest, CachedScript { last_use: self.added.into(), ..script });
+
+        // Evicting a batch spares the following additions the search.
+        if self.scripts.len() > SCRIPTS_CACHED + SCRIPTS_EVICTED {
+            let mut uses: Vec<_> = self.scripts.iter().map(|(digest, script)| (script.last_use(), digest.0)).collect();
+            for (_, digest) in &*uses.select_nth_unstable(SCRIPTS_EVICTED + 1).0 {
+                self.scripts.remove(&ScriptDigest(*digest));
+            }
+        }
     }
 }
 
@@ -159,14 +189,15 @@ impl ScriptTexts {
         self.find(digest, |_| ()).is_some()
     }
 
-    /// Returns the newest scripts that look like lock code, or have run on a lock.
+    /// Returns the most recently used scripts that look like lock code, or have run on a lock.
     pub fn lock_scripts(&self) -> Vec<Bytes> {
         let mut texts = Vec::new();
         for cache in [&self.loaded, &self.relayed] {
-            let (scripts, order) = &*cache.0.read().unwrap_or_else(PoisonError::into_inner);
-            let newest = order.iter().rev().filter_map(|digest| scripts.get(digest));
-            let of_locks = newest.filter(|script| script.is_lock_code || script.parsed.0.get().is_some());
-            texts.extend(of_locks.filter_map(|script| script.text.clone()));
+            let cached = cache.0.read().unwrap_or_else(PoisonError::into_inner);
+            let is_of_locks = |script: &&CachedScript| script.is_lock_code || script.parsed.0.get().is_some();
+            let mut of_locks: Vec<_> = cached.scripts.values().filter(is_of_locks).collect();
+            of_locks.sort_by_cached_key(|script| Reverse(script.last_use()));
+            texts.extend(of_locks.into_iter().filter_map(|script| script.text.clone()));
         }
         texts.truncate(HANDED_OVER_SCRIPTS);
         texts
@@ -263,7 +294,7 @@ fn is_lock_code(digest: ScriptDigest, text: &Bytes) -> bool {
         keys: vec![WORD],
         arguments: vec![WORD; 4],
         access: Access::ReadWrite,
-        patterns: Arc::new([]),
+        patterns: Arc::default(),
     };
     let change = |holder: Option<Bytes>| {
         let held = holder.map(|value| HeldKey::by_value(value, 1_000));

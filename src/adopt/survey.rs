@@ -355,7 +355,7 @@ impl RelayedCall<'_> {
 
     /// Judges the call as if `key` were adopted.
     fn judge(&self, key: &[u8], words: &[Bytes]) -> Judged {
-        let patterns = Arc::new([suggest(key).into()]);
+        let patterns = Arc::new([suggest(key)].into_iter().collect());
         let adopt = Adopt { patterns, pending_count: 0, ..self.adopt.cloned().unwrap_or_default() };
         // A script that is sent with its call must not evict those that clients have loaded.
         let scratch = ScriptTexts::default();

@@ -6,7 +6,7 @@ use redlock_resp::{Peeked, RequestDelimiter};
 
 use super::*;
 use crate::KeyChange::{Nothing, Overwrite, Release, Renew, Take};
-use crate::limits::{SCRIPT_BYTES, SCRIPTS_CACHED};
+use crate::limits::{SCRIPT_BYTES, SCRIPTS_CACHED, SCRIPTS_EVICTED};
 use crate::one_key::WRITING;
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -397,10 +397,23 @@ fn lock_code_is_recognized_and_nothing_else() {
 fn one_off_scripts_do_not_evict_loaded_ones() {
     let texts = ScriptTexts::default();
     passing(&texts, "SCRIPT LOAD loaded");
-    for number in 0..=SCRIPTS_CACHED {
+    for number in 0..=SCRIPTS_CACHED + SCRIPTS_EVICTED {
         passing(&texts, &format!("EVAL {number} 0"));
     }
-    assert_eq!(["loaded", "0", "1"].map(|text| texts.knows(ScriptDigest::of(text.as_bytes()))), [true, false, true]);
+    let (last_evicted, first_kept) = (SCRIPTS_EVICTED.to_string(), (SCRIPTS_EVICTED + 1).to_string());
+    let known = ["loaded", "0", &last_evicted, &first_kept].map(|text| texts.knows(ScriptDigest::of(text.as_bytes())));
+    assert_eq!(known, [true, false, false, true]);
+}
+
+#[test]
+fn a_script_in_use_outlasts_any_number_of_others() {
+    let texts = ScriptTexts::default();
+    let (busy, idle) = (texts.load(b"busy"), texts.load(b"idle"));
+    for number in 0..5 * SCRIPTS_CACHED {
+        texts.load(number.to_string().as_bytes());
+        assert!(number % 500 != 0 || texts.knows(busy), "after {number} others");
+    }
+    assert_eq!((texts.knows(busy), texts.knows(idle)), (true, false));
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl LockCommand {
             | Self::Runlock(Runlock { resource, .. })
             | Self::Rextend(Rextend { resource, .. })
             | Self::Rbreak(Rbreak { resource, .. })
-            | Self::Rinspect(Rinspect { resource }) => Resources::One(resource.clone()),
+            | Self::Rinspect(Rinspect { resource, .. }) => Resources::One(resource.clone()),
             Self::Adopted(command) => command.resources(),
             Self::Rmlock(Rmlock { resources, .. })
             | Self::Rmunlock(Rmunlock { resources, .. })

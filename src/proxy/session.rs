@@ -1167,7 +1167,8 @@ impl Session {
         self.queue_upstream_replies();
         let relay = self.relay.take();
         let mut has_run = relay.as_ref().is_none_or(|relay| relay.has_run_all());
-        let unsent = std::mem::take(&mut self.client.input);
+        // The copy frees the read buffer, since the client may linger for seconds.
+        let unsent = bytes::BytesMut::from(&std::mem::take(&mut self.client.input)[..]);
         let mut locks = self.locks.take();
         locks.lose();
         if has_run {

@@ -1,5 +1,9 @@
 //! Redis glob-style patterns: `*`, `?`, `[a-z]`, `[^a-z]`, and backslash escapes.
 
+mod set;
+
+pub use self::set::PatternSet;
+
 /// Whether the pattern matches all of `text`, ignoring ASCII case. Used for the names of settings and commands.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_folded(pattern, text, |byte| byte.to_ascii_lowercase())

@@ -8,6 +8,7 @@ use support::{
 use crate::common::{PROXY, from_environment, patient, voters};
 
 mod cluster;
+mod costs;
 mod exclusion;
 mod expiry;
 mod faults;

@@ -80,6 +80,39 @@ async fn free_semaphore_is_not_read_and_full_one_is_not_written() {
     assert_eq!(calls().await, [reads + 10, writes]);
 }
 
+#[tokio::test]
+async fn a_new_owner_reads_no_permits_and_may_take_its_own_over_later() {
+    let rig = Rig::direct(Kind::any(), 1, &[]).await;
+    let mut client = rig.proxy.connect().await;
+    let rlock = |owner| ["RLOCK", "exports", LONGEST_TTL, "OWNER", owner, "PERMITS", "1000", "NEW"];
+    let reads = rig.fleet[0].calls("mget").await;
+    for _ in 0..10 {
+        let lock = granted(&client.call(&rlock("passing")).await);
+        assert_eq!(client.call(&["RUNLOCK", "exports", &lock.token]).await, Value::Integer(1));
+    }
+    assert_eq!(rig.fleet[0].calls("mget").await, reads + 1);
+
+    let first = granted(&client.call(&rlock("staying")).await);
+    let second = granted(&client.call(&rlock("staying")[..7]).await);
+    assert_eq!(number(&first.token), number(&second.token));
+    assert_eq!(client.call(&["RUNLOCK", "exports", &first.token]).await, Value::Integer(0));
+}
+
+#[tokio::test]
+async fn an_inspection_with_nopermits_sees_only_the_lock() {
+    let rig = Rig::direct(Kind::any(), 1, &[]).await;
+    let state = async |words: &[&str]| rig.proxy.command(words).await.field("state").map(Value::text);
+    granted(&rig.proxy.command(&["RLOCK", "exports", LONGEST_TTL, "PERMITS", "3"]).await);
+    assert_eq!(state(&["RINSPECT", "exports"]).await.as_deref(), Some("held"));
+
+    let reads = rig.fleet[0].calls("mget").await;
+    assert_eq!(state(&["RINSPECT", "exports", "nopermits"]).await.as_deref(), Some("free"));
+    assert_eq!(rig.fleet[0].calls("mget").await, reads);
+
+    granted(&rig.proxy.command(&["RLOCK", "exports", LONGEST_TTL]).await);
+    assert_eq!(state(&["RINSPECT", "exports", "NOPERMITS"]).await.as_deref(), Some("held"));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_two_proxies_never_hold_more_than_permitted() {
     const PERMITS: usize = 3;

@@ -28,7 +28,7 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
     });
 
     let text = markdown(&["measurement", "result"], rows.into_iter().map(Vec::from).collect::<Vec<_>>());
-    let title = format!("Applications that wait, {}", super::options::primaries(&stand));
+    let title = format!("Applications that wait, {}", super::primaries(&stand));
     Section { title, text, ..Section::default() }
 }
 

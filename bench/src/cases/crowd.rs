@@ -29,7 +29,7 @@ const ROWS: [(&str, Lock, Lock); 5] = [
 /// `former` is an earlier build to compare with. Its errors are counted, but do not fail the benchmark.
 pub fn measure(parts: &Parts, plan: &Plan, former: Option<&Path>) -> Section {
     let stand = Stand::start(parts);
-    let title = format!("A crowd at {ROUND_TRIP_MS} ms, {}", super::options::primaries(&stand));
+    let title = format!("A crowd at {ROUND_TRIP_MS} ms, {}", super::primaries(&stand));
     Section { title, ..stand.wait(compare(parts, plan, former)) }
 }
 

@@ -11,7 +11,7 @@
 use std::time::{Duration, Instant};
 
 use super::Plan;
-use super::options::primaries;
+use super::primaries;
 use crate::lines::{Lines, RequestTag};
 use crate::load::{Load, Pace, Progress, Work};
 use crate::numbers::grouped;

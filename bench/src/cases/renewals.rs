@@ -6,7 +6,7 @@ use support::resp::encode_command;
 use support::{ByteClient, Value};
 
 use super::Plan;
-use super::options::primaries;
+use super::primaries;
 use crate::numbers::grouped;
 use crate::results::{Section, markdown};
 use crate::stand::Stand;

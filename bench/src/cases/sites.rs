@@ -71,7 +71,7 @@ pub fn measure(parts: &Parts, plan: &Plan, selection: &Selection) -> Section {
         markdown(&queue::HEADINGS, tables.queues),
         markdown(&standby::HEADINGS, tables.standbys),
     );
-    let title = format!("Contention between three sites, {}", super::options::primaries(stand));
+    let title = format!("Contention between three sites, {}", super::primaries(stand));
     Section { title, text, failures: tables.failures.concat(), ..Section::default() }
 }
 

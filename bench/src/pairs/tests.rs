@@ -14,8 +14,6 @@ fn each_verb_is_written_as_the_proxy_reads_it() {
     assert_eq!(written(Verb::Plain), plain);
     let fence = ("*4 $5 RLOCK $9 proxy:1:0 $5 30000 $5 FENCE ".into(), "*3 $7 RUNLOCK $9 proxy:1:0 ".into());
     assert_eq!(written(Verb::Fence), fence);
-    let permits = ("*5 $5 RLOCK $9 proxy:1:0 $5 30000 $7 PERMITS $1 5 ".into(), "*3 $7 RUNLOCK $9 proxy:1:0 ".into());
-    assert_eq!(written(Verb::Permits), permits);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use redlock_resp::glob::PatternSet;
 use redlock_resp::{CommandError, Reply};
 
 use super::library::{Builtin, global, protected};
@@ -22,7 +23,7 @@ enum BlockEnd {
 pub(super) struct Evaluation<'a, 'key> {
     lua: &'a Lua,
     pub(super) access: Access,
-    pub(super) patterns: &'a [Bytes],
+    pub(super) patterns: &'a PatternSet,
     /// Whether the script has called `SELECT`. If so, its later writes to other keys are refused, because the proxy
     /// would send them to the client's database instead of the selected one.
     pub(super) has_selected: bool,

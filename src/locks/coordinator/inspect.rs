@@ -45,14 +45,20 @@ pub struct LockHolder {
 
 impl Coordinator {
     /// Reads the lock from every primary and waits for all replies, with the same timeout as an attempt. If the lock is
-    /// free, also checks whether any of its permits are held.
-    pub async fn inspect(self: Arc<Self>, resource: Resource, client: &ClientPresence) -> Inspection {
+    /// free, `reads_permits` has it check whether any of its permits are held.
+    pub async fn inspect(
+        self: Arc<Self>,
+        resource: Resource,
+        reads_permits: bool,
+        client: &ClientPresence,
+    ) -> Inspection {
         let voters = self.shown_voters();
         let found = self.inspect_record(&resource, |seen, _| seen.is_complete(), voters).await;
         if found.state != LockState::Free {
             return found;
         }
-        let Ok(permits) = self.held_permits(&resource, client, voters).await else {
+        let permits = if reads_permits { self.held_permits(&resource, client, voters).await } else { Ok(Vec::new()) };
+        let Ok(permits) = permits else {
             return Inspection { state: LockState::Unknown, ..found };
         };
         for (number, _) in &permits {

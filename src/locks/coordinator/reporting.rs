@@ -6,7 +6,6 @@ pub(crate) mod holds;
 pub(super) mod lock_stats;
 pub(super) mod no_quorum;
 pub(super) mod owned;
-mod patterns;
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;

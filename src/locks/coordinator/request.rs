@@ -14,6 +14,8 @@ pub struct AcquireRequest {
     pub resources: Resources,
     pub ttl: Ttl,
     pub owner: Option<Owner>,
+    /// See [`Options::is_new_owner`].
+    pub is_new_owner: bool,
     pub kind: LockKind,
     /// How long the request may wait for a lock that is held (the WAIT option). Zero means not to wait.
     pub wait: Duration,
@@ -23,14 +25,14 @@ pub struct AcquireRequest {
 impl AcquireRequest {
     /// Creates a request from a command's options. `SESSION` is handled separately, by [`Grant::bind`](super::Grant::bind).
     pub fn new(resources: Resources, ttl: Ttl, options: Options) -> Self {
-        let Options { owner, wait, kind, session } = options;
-        Self { resources, ttl, owner, kind, wait, is_session: session.is_some() }
+        let Options { owner, is_new_owner, wait, kind, session } = options;
+        Self { resources, ttl, owner, is_new_owner, kind, wait, is_session: session.is_some() }
     }
 
     /// Returns the request's `OWNER` if the request may take over a lock that this owner already holds. Shared locks
     /// and adopted locks are never taken over.
     pub(crate) fn successor(&self) -> Option<&Owner> {
-        self.owner.as_ref().filter(|owner| owner.takes_over() && !self.kind.is_shared())
+        self.owner.as_ref().filter(|owner| owner.takes_over() && !self.kind.is_shared() && !self.is_new_owner)
     }
 
     /// Returns the first of the keys that the request locks.
@@ -49,6 +51,7 @@ impl AcquireRequest {
             resources: Resources::One(resource),
             ttl,
             owner: None,
+            is_new_owner: false,
             kind: LockKind::Exclusive,
             wait: Duration::ZERO,
             is_session: false,
@@ -85,6 +88,8 @@ pub struct Options {
     /// The name given with `OWNER`, if any. A request with the same owner as the holder takes the lock over, which
     /// makes retries safe.
     pub owner: Option<Owner>,
+    /// Whether the client has stated with `NEW` that the owner holds no permit, which spares the search for one.
+    pub is_new_owner: bool,
     /// How long to wait for the lock. Zero means not to wait.
     pub wait: Duration,
     /// The kind of lock, from FENCE, SHARED or PERMITS.

@@ -182,6 +182,8 @@ pub(crate) struct GroupScript {
     pub(crate) arguments: u64,
     /// What a lock's only key has between the configured prefix and the lock's name.
     pub(crate) key_prefix: &'static [u8],
+    /// Number of commands per lock that follow the call.
+    pub(crate) commands_after: u8,
 }
 
 impl GroupScript {
@@ -194,7 +196,7 @@ impl GroupScript {
     }
 
     pub(crate) const fn on_keys(script: &'static Script, keys: u64, arguments: u64) -> Self {
-        Self { script, keys, arguments, key_prefix: b"" }
+        Self { script, keys, arguments, key_prefix: b"", commands_after: 0 }
     }
 }
 

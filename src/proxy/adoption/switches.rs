@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::claims::Claim;
 use super::marks::Mark;
 use super::probe::UpstreamProbe;
-use crate::command::{CommandError, glob};
+use crate::command::CommandError;
 use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SCAN_PAUSE_MAX, SWITCH_READ_TIME};
 
 /// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
@@ -177,7 +177,7 @@ impl Switches {
 
     /// Returns the patterns that match `key`.
     pub(super) fn of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Pattern> {
-        self.patterns.iter().filter(|pattern| glob::matches_key(&pattern.text, key))
+        self.adopt.positions_matching(key).map(|position| &self.patterns[position])
     }
 
     pub(super) fn stage_of(&self, key: &[u8]) -> Stage {

@@ -9,7 +9,7 @@ use redlock_resp::{Reply, encode_push};
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, Binding, CommandError, CommandLimits, Options, integer};
 
-/// `RLOCK key ttl [OWNER name] [WAIT milliseconds] [FENCE | SHARED | PERMITS count] [SESSION [NOTIFY]]`
+/// `RLOCK key ttl [OWNER name] [WAIT milliseconds] [FENCE | SHARED | PERMITS count [NEW]] [SESSION [NOTIFY]]`
 ///
 /// Acquires the lock on `key` for `ttl` milliseconds.
 ///
@@ -17,7 +17,8 @@ use super::{ArgumentCursor, Binding, CommandError, CommandLimits, Options, integ
 /// - WAIT blocks until the lock is granted or the timeout expires.
 /// - FENCE returns a fencing token.
 /// - SHARED lets all clients that pass SHARED hold the lock concurrently.
-/// - PERMITS lets up to `count` clients hold the lock concurrently, like a semaphore.
+/// - PERMITS lets up to `count` clients hold the lock concurrently, like a semaphore. NEW states that the owner holds
+///   no permit yet.
 /// - SESSION keeps the lock alive as long as the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rlock {
@@ -119,6 +120,7 @@ fn parse_options(
         } else if is_single && word.eq_ignore_ascii_case(b"PERMITS") && permits.is_none() {
             let count = integer(arguments.value()?).ok_or(CommandError::Integer)?;
             permits = Some(Permits::new(count).ok_or(CommandError::Permits)?);
+            options.is_new_owner = arguments.next_is(b"NEW");
         } else if word.eq_ignore_ascii_case(b"SESSION") && options.session.is_none() {
             arguments.check_session_ttl(ttl, limits)?;
             options.session = Some(Binding { notify: arguments.next_is(b"NOTIFY") });
@@ -194,7 +196,11 @@ const OWNER: Argument = Argument::new("name", ArgumentKind::String).token("OWNER
 const WAIT: Argument = Argument::new("milliseconds", ArgumentKind::Integer).token("WAIT").optional();
 const FENCE: Argument = Argument::pure_token("fence", "FENCE").optional();
 const SHARED: Argument = Argument::pure_token("shared", "SHARED").optional();
-const PERMITS: Argument = Argument::new("count", ArgumentKind::Integer).token("PERMITS").optional();
+const PERMITS: Argument = Argument::block(
+    "permits",
+    &[Argument::new("count", ArgumentKind::Integer).token("PERMITS"), Argument::pure_token("new", "NEW").optional()],
+)
+.optional();
 pub(super) const SESSION: Argument = Argument::block(
     "session",
     &[Argument::pure_token("bind", "SESSION"), Argument::pure_token("notify", "NOTIFY").optional()],

@@ -92,32 +92,18 @@ impl Denied<'_> {
 
 /// A set of lock names, given by glob patterns as for `KEYS`. Empty by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Patterns(Box<[Pattern]>);
-
-/// A glob pattern, split at its first special character. Most patterns are a literal prefix and a star, and are then
-/// matched by one comparison.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Pattern {
-    prefix: Box<[u8]>,
-    rest: Box<[u8]>,
-}
+pub struct Patterns(glob::PatternSet);
 
 impl Patterns {
     /// Returns whether the lock name `name` matches any of the patterns. A lock's turns belong to it.
     pub fn matches(&self, mut name: &[u8]) -> bool {
         loop {
-            if self.matches_exactly(name) {
+            if self.0.matches(name) {
                 return true;
             }
             let Some(joined) = name.strip_suffix(TURN_SUFFIX.as_bytes()) else { return false };
             name = joined;
         }
-    }
-
-    fn matches_exactly(&self, name: &[u8]) -> bool {
-        self.0.iter().any(|Pattern { prefix, rest }| {
-            name.strip_prefix(&**prefix).is_some_and(|tail| matches!(**rest, [b'*']) || glob::matches_key(rest, tail))
-        })
     }
 
     /// Returns whether there are no patterns, so that no name matches.
@@ -132,12 +118,7 @@ impl Patterns {
 
 impl<T: AsRef<[u8]>> FromIterator<T> for Patterns {
     fn from_iter<I: IntoIterator<Item = T>>(patterns: I) -> Self {
-        let split = |pattern: T| {
-            let pattern = pattern.as_ref();
-            let (prefix, rest) = pattern.split_at(pattern.iter().take_while(|byte| !b"*?[\\".contains(byte)).count());
-            Pattern { prefix: prefix.into(), rest: rest.into() }
-        };
-        Self(patterns.into_iter().map(split).collect())
+        Self(patterns.into_iter().collect())
     }
 }
 

@@ -84,3 +84,20 @@ proptest! {
         prop_assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), plain(pattern.as_bytes(), text.as_bytes()));
     }
 }
+
+proptest! {
+    #[test]
+    fn a_set_finds_the_patterns_that_match_alone(
+        patterns in prop::collection::vec(r"[ab*?\[\]\\^-]{0,5}|[ab]{0,3}[*?]{0,2}[ab]{0,3}", 0..12),
+        keys in prop::collection::vec(r"[abA*\]\\]{0,4}|[ab]{0,6}", 20),
+    ) {
+        let set: PatternSet = patterns.iter().collect();
+        for key in keys.iter().map(String::as_bytes) {
+            let expected: Vec<_> = (0..patterns.len()).filter(|at| matches_key(patterns[*at].as_bytes(), key)).collect();
+            let mut found: Vec<_> = set.matching(key).collect();
+            found.sort_unstable();
+            prop_assert_eq!((set.matches(key), set.first_match(key)), (!found.is_empty(), found.first().copied()));
+            prop_assert_eq!(found, expected);
+        }
+    }
+}

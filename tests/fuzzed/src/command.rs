@@ -177,13 +177,12 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
             let pattern = Bytes::copy_from_slice(change.pattern.as_bytes());
             words.extend(["ADOPTION".into(), pattern, format!("{:?}", change.action).into()]);
         }
+        LockCommand::Rinspect(Rinspect { reads_permits, .. }) => {
+            words.extend((!reads_permits).then(|| "NOPERMITS".into()));
+        }
         LockCommand::CheckPrimaries => words.push("CHECK".into()),
         LockCommand::ApplyPrimaries(_) => words.push("APPLY".into()),
-        LockCommand::Runlock(_)
-        | LockCommand::Rmunlock(_)
-        | LockCommand::Rinspect(Rinspect { .. })
-        | LockCommand::Rprimaries
-        | LockCommand::Adopted(_) => {}
+        LockCommand::Runlock(_) | LockCommand::Rmunlock(_) | LockCommand::Rprimaries | LockCommand::Adopted(_) => {}
     }
     // Deliberately not in the documented order.
     if let Some(binding) = command.binding() {

@@ -164,7 +164,7 @@ impl Member {
 /// The first write of a release. Marked deletes follow it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Request {
-    /// Every member had the grant: deletes this promised record.
+    /// Every member had the grant: deletes this record, which has the release's promise unless its ballot is 0.
     Exact(Record),
     /// A quorum had it: proposes this released record.
     Accept(Record),
@@ -203,6 +203,8 @@ pub struct State {
     proposals: u8,
     reply: Reply,
     is_after_event: bool,
+    /// Whether the granting proxy has seen every member store the grant. It does not learn of later proposals.
+    was_granted_by_all: bool,
 }
 
 /// A step. A `usize` is a member's position in the sorted state, and a `u8` is a bit set of the members that are read.
@@ -212,6 +214,8 @@ pub enum Action {
     BeginRelease(u8),
     /// Likewise, knowing that every member has the grant.
     BeginExactRelease(u8),
+    /// The granting proxy releases under ballot 0, without a read or promises.
+    BeginUnpromisedRelease,
     /// The release's first write arrives.
     Release(usize),
     /// A marked delete arrives.
@@ -413,7 +417,7 @@ impl Release {
 
     fn delete(&self, state: &mut State, at: usize) -> Option<()> {
         let ballot = match state.release? {
-            Request::Exact(record) | Request::Accept(record) => record.promised,
+            Request::Exact(record) | Request::Accept(record) => record.promised.max(1),
             Request::Replace(found) => found.version + 1,
         };
         let is_deleted = match state.members[at].record {
@@ -508,7 +512,7 @@ impl Model for Release {
         let granted_by = |granters| {
             let mut members = vec![Member::default(); self.members - granters];
             members.resize(self.members, Member { record: Some(Record::default()), ..Member::default() });
-            State { members, ..State::default() }
+            State { members, was_granted_by_all: granters == self.members, ..State::default() }
         };
         (self.members / 2 + 1..=self.members).map(granted_by).collect()
     }
@@ -517,6 +521,12 @@ impl Model for Release {
         let total = state.members.len();
         for at in 0..total {
             self.member_actions(state, at, actions);
+        }
+
+        // The proxy forgets its take when that expires, or when the members change.
+        let remembers_take = !state.is_after_event || self.event == Some(Event::Refill);
+        if state.release.is_none() && state.was_granted_by_all && remembers_take {
+            actions.push(Action::BeginUnpromisedRelease);
         }
 
         for set in state.quorums() {
@@ -543,6 +553,7 @@ impl Model for Release {
         match action {
             Action::BeginRelease(set) => self.begin_release(&mut state, set)?,
             Action::BeginExactRelease(set) => state.begin_exact_release(set)?,
+            Action::BeginUnpromisedRelease => state.release = Some(Request::Exact(Record::default())),
             Action::Release(at) => self.release(&mut state, at)?,
             Action::Delete(at) => self.delete(&mut state, at)?,
             Action::WriteTombstone(at) => state.members[at].guard = Guard::Tombstone,
@@ -571,6 +582,7 @@ impl Model for Release {
             state.phase = state.phase.max(Phase::Answered);
         }
 
+        state.was_granted_by_all &= state.release.is_none();
         state.members.sort_unstable();
         (state != *previous).then_some(state)
     }

@@ -75,6 +75,7 @@ impl Attempt {
             },
             ttl: Ttl::clamped(self.ttl),
             owner: owner.map(|owner| Owner::new(format!("owner-{owner}")).expect("a short name")),
+            is_new_owner: false,
             kind: match kind {
                 Kind::Plain | Kind::Adopted => LockKind::Exclusive,
                 Kind::Fenced => LockKind::Fenced,

@@ -6,7 +6,7 @@
 //!
 //! An owner that retries gets the permit that it already holds. Two concurrent attempts of one owner through different
 //! proxies could each find a different free permit, so an owner's attempts are serialized: each holds an internal lock,
-//! the owner's *turn*, for a few round trips.
+//! the owner's *turn*, for a few round trips. `NEW` dispenses with both.
 //!
 //! A lock may have about a thousand permits, and reading them must not delay other clients. They are therefore read in
 //! ranges, and full scans run for one client at a time.
@@ -118,7 +118,7 @@ impl Coordinator {
         let mostly_free = &self.hints.mostly_free;
         let semaphore = hash_keys([request.resource()]);
         // An owner must read, because it may already hold a permit.
-        if request.owner.is_none() && mostly_free.contains(semaphore) && reserved == 0 {
+        if request.successor().is_none() && mostly_free.contains(semaphore) && reserved == 0 {
             let guess = permit_request(request, permits.any(self.entropy.jitter()));
             let attempt = self.start_attempt(&guess, AttemptOptions { is_first, wants_ttl: false });
             match self.decide_late(attempt, client).await {

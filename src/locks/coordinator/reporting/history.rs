@@ -9,12 +9,12 @@ use std::time::{Duration, SystemTime};
 
 use dashmap::DashMap;
 
-use super::patterns::Matcher;
 use crate::adopt::holder_in;
 use crate::coordinator::Identity;
 use crate::limits::{HISTORY_HOLDS, HISTORY_SLACK};
 use crate::lock::{Confirmed, Moment, Resource, Token, fingerprint};
 use crate::log::text;
+use crate::protocol::glob::PatternSet;
 
 /// The target of the lock history's lines.
 pub const LOG_TARGET: &str = "redlock_proxy::history";
@@ -24,7 +24,7 @@ pub const LOG_TARGET: &str = "redlock_proxy::history";
 pub(crate) struct History {
     /// Tells this proxy's lines from those of others, and from its own before a restart.
     proxy: String,
-    patterns: RwLock<Vec<Matcher>>,
+    patterns: RwLock<PatternSet>,
     holds: DashMap<HoldName, Hold>,
 }
 
@@ -135,14 +135,13 @@ impl History {
 
     /// Logs the locks that match `patterns` from now on. The last lines of other holds stay as they are.
     pub(super) fn set_patterns(&self, patterns: &[String]) {
-        *self.patterns.write().unwrap_or_else(PoisonError::into_inner) =
-            patterns.iter().map(|pattern| Matcher::new(pattern.as_bytes())).collect();
+        *self.patterns.write().unwrap_or_else(PoisonError::into_inner) = patterns.iter().collect();
         self.holds.retain(|name, _| self.covers(&name.resource));
     }
 
     fn covers(&self, resource: &Resource) -> bool {
         let name = resource.lock_name();
-        self.patterns.read().unwrap_or_else(PoisonError::into_inner).iter().any(|pattern| pattern.matches(name))
+        self.patterns.read().unwrap_or_else(PoisonError::into_inner).matches(name)
     }
 
     /// Returns the name of the hold that `record` stands for, or `None` if the history does not cover the lock.

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::patterns::Matcher;
 use crate::coordinator::AcquireRequest;
 use crate::coordinator::acquire::Attempt;
 use crate::counters::Counter;
 use crate::latency::Histogram;
 use crate::limits::{LOCK_PATTERNS, TRACKED_LOCKS, TRACKED_LOCKS_SWEEP_INTERVAL};
 use crate::lock::{Moment, ReleaseVerdict, Resource, Token};
+use crate::protocol::glob::PatternSet;
 
 /// Number of parts of the table of grants. Each has its own mutex, so that worker threads rarely contend.
 const SHARDS: usize = 16;
@@ -31,6 +31,7 @@ const SHARDS: usize = 16;
 #[derive(Debug)]
 pub struct LockStats {
     patterns: Box<[PatternStats]>,
+    matcher: PatternSet,
     shards: [Mutex<Shard>; SHARDS],
 }
 
@@ -38,7 +39,6 @@ pub struct LockStats {
 #[derive(Debug)]
 pub struct PatternStats {
     pub pattern: String,
-    matcher: Matcher,
     /// The times from grant to release.
     pub hold: Histogram,
     /// The durations of commands with `WAIT`, whether or not they got the lock.
@@ -84,7 +84,6 @@ impl LockStats {
     pub(super) fn new(patterns: &[String]) -> Self {
         let stats = |pattern: &String| PatternStats {
             pattern: pattern.clone(),
-            matcher: Matcher::new(pattern.as_bytes()),
             hold: Histogram::default(),
             wait: Histogram::default(),
             granted: Counter::default(),
@@ -95,6 +94,7 @@ impl LockStats {
         };
         Self {
             patterns: patterns.iter().take(LOCK_PATTERNS).map(stats).collect(),
+            matcher: patterns.iter().take(LOCK_PATTERNS).collect(),
             shards: array::from_fn(|_| Mutex::default()),
         }
     }
@@ -202,8 +202,7 @@ impl LockStats {
 
     /// Returns the index of the first pattern that matches the name by which clients know the lock.
     fn pattern_of(&self, resource: &Resource) -> Option<usize> {
-        let name = resource.lock_name();
-        self.patterns.iter().position(|stats| stats.matcher.matches(name))
+        self.matcher.first_match(resource.lock_name())
     }
 
     /// Returns the statistics of each pattern under which one of the locks is counted, without duplicates.

@@ -142,7 +142,8 @@ impl Group {
             write_parts(operations, GroupPart::Key, out);
             write_parts(operations, GroupPart::Arguments, out);
         }
-        pipeline.push_group(self.operations.drain(..), calls);
+        write_parts(&self.operations, GroupPart::After, out);
+        pipeline.push_group(self.operations.drain(..), calls, self.script.commands_after.into());
     }
 
     /// Divides the operations into script calls. If the server has several threads, sorts them by the thread that

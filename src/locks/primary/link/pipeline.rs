@@ -55,10 +55,11 @@ impl Queued {
 enum Written {
     Operation(Queued),
     /// A header for the requests that follow it in the batch, which share one or more Lua script calls, as divided
-    /// by `calls`. Each request also sent `before` commands of its own ahead of those calls.
+    /// by `calls`. Each request also sent `before` commands of its own ahead of those calls, and `after` behind them.
     Group {
         calls: Calls,
         before: usize,
+        after: usize,
     },
     /// The request is the periodic health probe, which queries the server's role. Holds the time when it was sent.
     Probe(Instant),
@@ -206,14 +207,14 @@ impl Pipeline {
     }
 
     /// Records that operations of one kind were written with shared script `calls`. An operation may also have sent
-    /// commands of its own before those calls; its final reply is one element of its call's array reply.
-    pub(crate) fn push_group(&mut self, group: Drain<'_, Queued>, calls: Calls) {
+    /// commands of its own before those calls, and sent `after` behind them.
+    pub(crate) fn push_group(&mut self, group: Drain<'_, Queued>, calls: Calls, after: usize) {
         let Some(first) = group.as_slice().first() else { return };
         let operations = group.len();
-        let before = first.operation.exchange().reply_count(self.dialect) - 1;
-        self.put(Written::Group { calls, before }, calls.ranges().count());
+        let before = first.operation.exchange().reply_count(self.dialect) - 1 - after;
+        self.put(Written::Group { calls, before, after }, calls.ranges().count());
         let earliest = group.as_slice().iter().filter_map(|queued| queued.deadline).min();
-        self.note_operations(operations, operations * before, earliest);
+        self.note_operations(operations, operations * (before + after), earliest);
         self.open.written.extend(group.map(Written::Operation));
     }
 
@@ -388,7 +389,7 @@ impl Pipeline {
                 Answer::Error(error) => Event::NotMarked(error),
                 _ => Event::Noted,
             },
-            Written::Group { calls, before } => self.ungroup(calls, before),
+            Written::Group { calls, before, after } => self.ungroup(calls, before, after),
             Written::Operation(queued) => {
                 self.operations -= 1;
                 self.settle_operation(queued, discard_reason, oldest_valid_view, now)
@@ -397,10 +398,10 @@ impl Pipeline {
     }
 
     /// Rearranges the buffered replies to script `calls` that several operations share, as if each operation had been
-    /// sent separately. `before` is the number of commands that each sent ahead of the calls. The event says whether
+    /// sent separately. Each sent `before` commands ahead of the calls, and `after` behind them. The event says whether
     /// the server rejected a call.
-    fn ungroup(&mut self, calls: Calls, before: usize) -> Event {
-        let mut own: Vec<Answer> = self.answers.drain(..self.answers.len().min(calls.operations() * before)).collect();
+    fn ungroup(&mut self, calls: Calls, before: usize, after: usize) -> Event {
+        let mut preceding = self.take_answers(calls.operations() * before);
         let mut shares = Vec::new();
         let mut event = Event::Noted;
         for call in calls.ranges() {
@@ -411,11 +412,18 @@ impl Pipeline {
             });
             if shares.is_empty() { shares = of_call } else { shares.extend(of_call) }
         }
+        let mut following = self.take_answers(calls.operations() * after);
+
         for share in shares.into_iter().rev() {
+            iter::from_fn(|| following.pop()).take(after).for_each(|answer| self.answers.push_front(answer));
             self.answers.push_front(share);
-            iter::from_fn(|| own.pop()).take(before).for_each(|answer| self.answers.push_front(answer));
+            iter::from_fn(|| preceding.pop()).take(before).for_each(|answer| self.answers.push_front(answer));
         }
         event
+    }
+
+    fn take_answers(&mut self, count: usize) -> Vec<Answer> {
+        self.answers.drain(..self.answers.len().min(count)).collect()
     }
 
     fn settle_operation(

@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use super::exchange::is_script_missing;
 use super::inspect::remaining;
-use super::{
-    Cancelled, Completion, CounterRaise, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, raise, shared,
-};
+use super::{Cancelled, Completion, CounterRaise, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, shared};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{AcquireVote, Holder, Resource, Token, Ttl};
 use crate::primary::link::control::{AcquireForm, Dialect};
@@ -83,7 +81,7 @@ impl Exchange for Acquire {
         match &self.raise {
             _ if self.wants_ttl => None,
             None if self.token.is_shared() => Some(&shared::TAKE_GROUP),
-            Some(raise) if !raise.reads_record && !self.token.is_shared() => Some(&raise::GROUP),
+            Some(raise) if !self.token.is_shared() => Some(raise.group_script()),
             _ => None,
         }
     }
@@ -93,7 +91,8 @@ impl Exchange for Acquire {
             (Some(_), GroupPart::Before) => self.encode_set(out),
             (Some(_), GroupPart::Key) => out.fence_key(&self.resource),
             (Some(raise), GroupPart::Arguments) => raise.encode_arguments(out),
-            (None, GroupPart::Before) => {}
+            (Some(raise), GroupPart::After) => raise.encode_read(&self.resource, out),
+            (None, GroupPart::Before | GroupPart::After) => {}
             (None, GroupPart::Key) => out.key(&self.resource),
             (None, GroupPart::Arguments) => {
                 out.bulk(self.token.as_bytes());

@@ -209,14 +209,16 @@ pub(crate) enum ScriptCall {
     Source,
 }
 
-/// A section of a script call that several operations make together: their preceding commands, their keys or their
-/// arguments.
+/// A section of a script call that several operations make together: their keys, their arguments, or the commands
+/// around it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GroupPart {
     /// The commands that each operation sends on its own, ahead of the shared script call.
     Before,
     Key,
     Arguments,
+    /// The commands that each operation sends on its own, after the shared script call.
+    After,
 }
 
 /// Encodes requests as RESP, using the command variants that one server supports.

@@ -48,7 +48,7 @@ impl Exchange for Extend {
 
     fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
         match part {
-            GroupPart::Before => {}
+            GroupPart::Before | GroupPart::After => {}
             GroupPart::Key => out.key(&self.resource),
             GroupPart::Arguments => {
                 out.bulk(self.token.as_bytes());

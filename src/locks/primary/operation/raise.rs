@@ -14,7 +14,8 @@ use crate::primary::scripts::{RAISE, RAISE_MANY};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::{Answer, parse_integer};
 
-pub(super) static GROUP: GroupScript = GroupScript::on_counters(&RAISE_MANY, 2);
+static GROUP: GroupScript = GroupScript::on_counters(&RAISE_MANY, 2);
+static READING_GROUP: GroupScript = GroupScript { commands_after: 1, ..GroupScript::on_counters(&RAISE_MANY, 2) };
 
 /// A request to raise a fencing counter. Operations store it boxed, because most have none.
 #[derive(Debug)]
@@ -33,6 +34,14 @@ impl CounterRaise {
         out.script(&RAISE, 2);
         out.fence_key(resource);
         self.encode_arguments(out);
+        self.encode_read(resource, out);
+    }
+
+    pub(super) fn group_script(&self) -> &'static GroupScript {
+        if self.reads_record { &READING_GROUP } else { &GROUP }
+    }
+
+    pub(super) fn encode_read(&self, resource: &Resource, out: &mut Encoder<'_>) {
         if self.reads_record {
             out.get(resource);
         }

@@ -109,7 +109,7 @@ impl Exchange for Reclaim {
 
     fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
         match part {
-            GroupPart::Before => {}
+            GroupPart::Before | GroupPart::After => {}
             GroupPart::Key => self.encode_keys(out),
             GroupPart::Arguments => self.encode_arguments(out),
         }

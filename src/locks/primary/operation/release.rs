@@ -128,7 +128,7 @@ impl Exchange for Release {
 
     fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
         match (part, self.tombstone) {
-            (GroupPart::Before, _) => {}
+            (GroupPart::Before | GroupPart::After, _) => {}
             (GroupPart::Key, None) => out.key(&self.resource),
             (GroupPart::Arguments, None) => out.bulk(self.token.as_bytes()),
             (GroupPart::Key, Some(_)) => {

@@ -43,6 +43,8 @@ fn unknown_repeated_and_incomplete_options_are_syntax_errors() {
         "SESSION FENCE NOTIFY",
         "SESSION NOTIFY NOTIFY",
         "SHARED SHARED",
+        "OWNER me NEW",
+        "PERMITS 2 NEW NEW",
     ];
     for options in options {
         assert_eq!(parse(&format!("job 1000 {options}")), Err(CommandError::Syntax), "{options}");
@@ -53,6 +55,7 @@ fn unknown_repeated_and_incomplete_options_are_syntax_errors() {
 fn options_are_accepted_in_any_order_and_case() {
     let all = Options {
         owner: Some(owner("wait")),
+        is_new_owner: false,
         wait: Duration::from_millis(5),
         kind: LockKind::Fenced,
         session: Some(Binding { notify: true }),

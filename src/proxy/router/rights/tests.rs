@@ -1,19 +1,6 @@
 //! Tests of the pattern matching behind rights. `tests/suite/users.rs` checks every command against every right.
 
-use proptest::prelude::*;
-
 use super::*;
-
-proptest! {
-    #[test]
-    fn split_patterns_match_the_same_names_as_globs(
-        patterns in prop::collection::vec(r"[ab*?\[\]\\^-]{0,5}", 0..4),
-        name in r"[abA*\]\\]{0,4}",
-    ) {
-        let expected = patterns.iter().any(|pattern| glob::matches_key(pattern.as_bytes(), name.as_bytes()));
-        prop_assert_eq!(patterns.iter().collect::<Patterns>().matches(name.as_bytes()), expected);
-    }
-}
 
 #[test]
 fn a_right_on_a_lock_covers_its_turns() {

@@ -4,7 +4,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::lock::Owner;
-use crate::protocol::glob;
 
 fn second(seconds: u64) -> Moment {
     Moment::from_micros(seconds * 1_000_000)
@@ -105,11 +104,5 @@ proptest! {
     fn distinct_names_have_distinct_keys(names in prop::collection::hash_set("[ab\\x00]{0,20}", 0..200)) {
         let keys: HashSet<u64> = names.iter().map(|name| key_of(name.as_bytes(), &token(1))).collect();
         prop_assert_eq!(keys.len(), names.len());
-    }
-
-    #[test]
-    fn the_fast_paths_agree_with_the_glob(pattern in "[ab*?\\[\\]\\\\]{0,5}|[ab]{0,2}\\*[ab]{0,2}", name in "[ab*]{0,4}") {
-        let (pattern, name) = (pattern.as_bytes(), name.as_bytes());
-        prop_assert_eq!(Matcher::new(pattern).matches(name), glob::matches_key(pattern, name));
     }
 }

@@ -28,6 +28,7 @@ const BY_THREAD: Dialect = Dialect { scripts: ScriptForm::GroupedByThread(4), ..
 enum Ask {
     Take,
     TakeFenced,
+    TakeFencedAsOwner,
     TakeShared,
     Release,
     ReleaseShared,
@@ -75,10 +76,11 @@ impl Connection {
         let token = Token::new(Bytes::from(format!("{index:040}{ending}"))).expect("a token");
         let ttl = Ttl::from_millis(30_000).expect("in range");
         match ask {
-            Ask::Take | Ask::TakeFenced | Ask::TakeShared => {
+            Ask::Take | Ask::TakeFenced | Ask::TakeFencedAsOwner | Ask::TakeShared => {
+                let reads_record = matches!(ask, Ask::TakeFencedAsOwner);
                 let (number, retention) = (FenceNumber::SMALLEST, Duration::from_secs(1));
-                let raise = || Box::new(CounterRaise { number, retention, reads_record: false, ticket: self.ticket() });
-                let raise = matches!(ask, Ask::TakeFenced).then(raise);
+                let raise = || Box::new(CounterRaise { number, retention, reads_record, ticket: self.ticket() });
+                let raise = matches!(ask, Ask::TakeFenced | Ask::TakeFencedAsOwner).then(raise);
                 Acquire { resource, token, ttl, raise, wants_ttl: false, ticket: self.ticket() }.into()
             }
             Ask::Release | Ask::ReleaseShared | Ask::ReleasePermit => {
@@ -179,6 +181,19 @@ fn each_operation_gets_its_own_answers() {
 }
 
 #[test]
+fn owners_read_their_records_after_the_shared_raise() {
+    let mut connection = Connection::new(DIALECT);
+    let batch = [(Ask::TakeFencedAsOwner, 1), (Ask::TakeFencedAsOwner, 2), (Ask::Release, 3)];
+    assert_eq!(connection.calls(&batch, Instant::now()), ["SET", "SET", "EVAL 2", "GET", "GET", "EVALSHA 1"]);
+
+    let counters = Answer::Array(vec![Answer::Null, bulk("7")]);
+    let own = Answer::Bulk(format!("{:040}", 0).into());
+    let answers = vec![Answer::Null, Answer::Null, counters, own, bulk("a successor"), Answer::Integer(1)];
+    let lost = format!("Raised({:?}, Lost)", FenceNumber::new(7));
+    assert_eq!(connection.answer(answers).1, ["Raised(None, Kept)", "Granted", &lost, "Granted", "Deleted"]);
+}
+
+#[test]
 fn each_call_has_the_keys_of_one_thread() {
     let batch: Vec<_> = (0..20).flat_map(|key| [(Ask::TakeFenced, key), (Ask::TakeShared, 20 + key)]).collect();
     let requests = Connection::new(BY_THREAD).write(&batch, Instant::now());
@@ -260,7 +275,15 @@ fn malformed_group_reply_gives_silent_votes() {
 
 fn any_ask() -> impl Strategy<Value = Ask> {
     prop::sample::select(
-        &[Ask::Take, Ask::TakeFenced, Ask::TakeShared, Ask::Release, Ask::ReleaseShared, Ask::Extend][..],
+        &[
+            Ask::Take,
+            Ask::TakeFenced,
+            Ask::TakeFencedAsOwner,
+            Ask::TakeShared,
+            Ask::Release,
+            Ask::ReleaseShared,
+            Ask::Extend,
+        ][..],
     )
 }
 
