@@ -43,20 +43,19 @@ async fn a_shared_port_is_handed_over_without_losing_a_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocked_client_does_not_delay_the_port_handover() {
-    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
-    let options = options().await.set("upstream", upstream.address()).set("shutdown_grace_ms", 600_000);
-    let proxy = Proxy::start(PROXY, options.clone()).await;
-    let mut blocked = proxy.connect().await;
-    blocked.send(&["BLPOP", "queue", "0"]).await;
-    support::eventually(async || upstream.info("blocked_clients").await.as_deref() == Some("1"), "it to wait").await;
+async fn a_long_drain_does_not_delay_the_port_handover() {
+    let options = options().await.set("shutdown_grace_ms", 600_000);
+    let proxy = Proxy::start(PROXY, options.clone().await_ready()).await;
+    let key = support::unique_key("handover");
+    let mut holder = proxy.connect().await;
+    let lock = crate::common::granted(&holder.call(&["RLOCK", &key, "60000", "SESSION"]).await);
     proxy.terminate();
     proxy.wait_for_log("shutting down").await;
-    // Even without `reuse_port`, the old proxy frees the port immediately, before its long drain.
-    let next = Proxy::start_at(PROXY, proxy.port(), options).await;
-    assert!(proxy.exit_status().is_none());
-    assert_eq!(next.command(&["RPUSH", "queue", "job"]).await, Value::Integer(1));
-    assert_eq!(blocked.read_reply().await, Value::Array(vec![Value::bulk("queue"), Value::bulk("job")]));
+
+    // Even without `reuse_port`, the old proxy frees the port immediately.
+    let next = Proxy::start_at(PROXY, proxy.port(), options.await_ready()).await;
+    assert!(next.command(&["RLOCK", &key, "60000"]).await.is_null());
+    assert_eq!(holder.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -58,7 +58,7 @@ async fn rinspect_and_rprimaries_are_maps_in_resp3() {
     client.expect_bytes("%9\r\n$5\r\nstate\r\n$4\r\nfree\r\n$3\r\nttl\r\n_\r\n").await;
     let mut client = resp3(&rig.proxy).await;
     client.send(&["RPRIMARIES"]).await;
-    client.expect_bytes("*3\r\n%14\r\n$7\r\naddress\r\n").await;
+    client.expect_bytes("*3\r\n%15\r\n$7\r\naddress\r\n").await;
 }
 
 #[tokio::test]
@@ -124,6 +124,7 @@ async fn rprimaries_shows_state_and_last_error() {
             "slot",
             "shard",
             "node",
+            "pause_ms",
         ];
         assert_eq!(names(primary), promised);
         assert_eq!(field(primary, "address").text(), server.address());

@@ -852,7 +852,8 @@ fn replacement_waits_until_the_old_generation_is_over() {
 /// one hour.
 fn with_long_locks() -> World {
     let mut world = World::found("abcd", &[('s', ABC), ('s', ABC), ('s', ABC), ('-', "")]);
-    world.known.stored_max_ttl = Some(Ttl::from_millis(3_600_000).expect("in range"));
+    world.known.set_max_ttl(Ttl::from_millis(3_600_000).expect("in range"), true);
+    world.live(1);
     assert_eq!(world.known.next_change_in(world.at()), None, "the first membership has no predecessor to wait for");
     world
 }

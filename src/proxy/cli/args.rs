@@ -258,7 +258,7 @@ pub enum PrimariesAction {
 pub enum AdoptAction {
     /// List the locks that a proxy has relayed to the upstream, and the settings that would adopt them
     List(ProxiesArgs),
-    /// Move the locks of a pending pattern, after asking for confirmation; exit with 1 while some are left
+    /// Move the locks of a pending pattern, after asking for confirmation
     Switch {
         #[command(flatten)]
         args: SwitchArgs,

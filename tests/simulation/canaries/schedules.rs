@@ -66,7 +66,7 @@ fn holding(time: Ms, client: Client) -> Client {
 fn a_quorum_is_a_majority_of_distinct_servers() {
     Canary::QuorumOfHalf.breaks(
         Exclusion,
-        &short([(0, Cut(P0, C | D, 5_000)), (0, Run(HOLDER)), rival(100)])
+        &short([(0, Cut(P0, C | D, 5_000)), (0, Cut(P1, A | B, 5_000)), (0, Run(HOLDER)), rival(100)])
             .with(|it| it.members = 4)
             .with_settings(|it| it.quarantine = Quarantine::Off),
     );

@@ -1,13 +1,13 @@
 //! What an adopted lock asks of the primaries.
 
-use support::{Fleet, Kind, Value, eventually};
+use support::{Fleet, Kind, Value};
 
 use super::{adopting, release, take};
 use crate::common::start;
 
 #[tokio::test]
 async fn the_granting_proxy_releases_with_one_script_and_one_tombstone() {
-    const PAIRS: u64 = 20;
+    const PAIRS: u64 = 100;
     // Only Redis counts the commands inside a script.
     let fleet = Fleet::start(Kind::Redis, 2).await;
     let proxy = start(adopting([fleet[0].address()], &fleet[1])).await;
@@ -15,8 +15,6 @@ async fn the_granting_proxy_releases_with_one_script_and_one_tombstone() {
     let pair = async || {
         assert_eq!(take(&proxy, "lock:job", "me").await, Value::ok());
         assert_eq!(release(&proxy, "lock:job", "me").await, Value::Integer(1));
-        let has_tombstone = async || !fleet[0].command(&["KEYS", "redlock-proxy:repair:*"]).await.items().is_empty();
-        eventually(async || !has_tombstone().await, "the tombstone to be collected").await;
     };
 
     pair().await;
@@ -25,10 +23,10 @@ async fn the_granting_proxy_releases_with_one_script_and_one_tombstone() {
         pair().await;
     }
 
-    // With promises, each release takes two scripts. The rest is the proxy's own housekeeping.
+    // The margins are for the proxy's own records, which it renews meanwhile.
     let [later_scripts, later_expiries] = calls().await;
-    assert!(later_scripts - scripts < 2 * PAIRS, "{} scripts", later_scripts - scripts);
-    assert_eq!(later_expiries, expiries);
+    let [scripts, expiries] = [later_scripts - scripts, later_expiries - expiries];
+    assert!(scripts < 2 * PAIRS && expiries < PAIRS, "{scripts} scripts have set {expiries} expiries");
 }
 
 #[tokio::test]

@@ -227,7 +227,7 @@ async fn a_wait_that_blocks_its_own_release_is_logged_once() {
 #[tokio::test]
 async fn a_new_set_lacks_no_refill_and_is_well_once_begun() {
     let fleet = Fleet::start(Kind::any(), 3).await;
-    let options = patient(fleet.addresses()).set("new_set", "wait").set("refill_wait_ms", 1);
+    let options = patient(fleet.addresses()).set("new_set", "wait").set("refill_wait_ms", 500);
     let proxies = [Proxy::start(PROXY, options.clone()).await, Proxy::start(PROXY, options).await];
     for proxy in &proxies {
         proxy.wait_for_log("new set").await;

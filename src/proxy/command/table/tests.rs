@@ -66,7 +66,7 @@ fn lock_commands_have_the_documented_arity_flags_and_keys() {
         ("rmlock", -4, &["write", "noscript", "no_multi", "blocking", "movablekeys"], (0, 0, 0)),
         ("rmunlock", -4, &["write", "noscript", "no_multi", "movablekeys"], (0, 0, 0)),
         ("rmextend", -5, &["write", "noscript", "no_multi", "movablekeys"], (0, 0, 0)),
-        ("rinspect", 2, &["readonly", "noscript", "no_multi"], (1, 1, 1)),
+        ("rinspect", -2, &["readonly", "noscript", "no_multi"], (1, 1, 1)),
         ("rprimaries", -1, &["readonly", "noscript", "no_multi"], (0, 0, 0)),
         ("rlocks", -1, &["readonly", "noscript", "no_multi"], (0, 0, 0)),
         ("rbreak", 3, &["write", "noscript", "no_multi"], (1, 1, 1)),

@@ -228,8 +228,8 @@ fn contradicting_values_are_reported_at_their_source() {
             "1: silence_timeout_ms: is 50; it must be more than node_timeout_ms, which is 50",
         ),
         (
-            "node_timeout_ms: 1000\n",
-            "1: node_timeout_ms: is 1000; silence_timeout_ms, which is 1000, must be more than it",
+            "node_timeout_ms: 1000\nsilence_timeout_ms: 1000\n",
+            "2: silence_timeout_ms: is 1000; it must be more than node_timeout_ms, which is 1000",
         ),
         (
             "limits:\n  output_buffer_bytes: 65535\n",

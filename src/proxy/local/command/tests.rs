@@ -109,10 +109,16 @@ fn command_docs_give_redis_cli_its_hints() {
         pure_token("fence", "FENCE"),
         pure_token("shared", "SHARED"),
         map([
-            ("name", bulk("count")),
-            ("type", bulk("integer")),
-            ("token", bulk("PERMITS")),
+            ("name", bulk("permits")),
+            ("type", bulk("block")),
             ("flags", statuses(&["optional"])),
+            (
+                "arguments",
+                Reply::Array(vec![
+                    map([("name", bulk("count")), ("type", bulk("integer")), ("token", bulk("PERMITS"))]),
+                    pure_token("new", "NEW"),
+                ]),
+            ),
         ]),
         map([
             ("name", bulk("session")),

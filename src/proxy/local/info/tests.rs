@@ -28,6 +28,7 @@ fn info_redlock_has_its_fields_in_their_order() {
          total_connections_received:0\nrejected_connections:0\naccept_errors:0\ntls_failures:0\n\
          descriptor_limit:10032\n\
          rlock_granted:3\nrlock_taken_over:0\nrlock_shared:0\nrlock_permits:0\nrlock_refused:0\nrlock_noquorum:0\nrlock_too_late:0\n\
+         rlock_ttl_too_short:0\n\
          rlock_split_retries:0\nrlock_abandoned:0\n\
          runlock_released:0\nrunlock_not_held:0\nrunlock_noquorum:0\nlocks_broken:0\n\
          rextend_extended:0\nrextend_lost:0\nrextend_noquorum:0\nrextend_records_restored:0\nminority_decisions:0\n\
