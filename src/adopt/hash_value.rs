@@ -73,11 +73,6 @@ impl HashValue {
     }
 }
 
-/// Whether a stored value is that of a re-entrant lock.
-pub fn is_hash(value: &[u8]) -> bool {
-    HashValue::is_marked(value)
-}
-
 /// Returns the part of a stored value that names the lock's holder: the field of a hash, or all of a string.
 pub fn holder_in(value: &[u8]) -> Bytes {
     let value = Bytes::copy_from_slice(value);

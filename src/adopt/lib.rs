@@ -39,7 +39,7 @@ use redlock_resp::{CommandError, NextWord, Reply, Words, parse_integer as intege
 
 pub use self::deferred::DeferredWrite;
 pub use self::enclosing::OnFree;
-pub use self::hash_value::{holder_in, is_hash};
+pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, deletes, is_hash_command, writes};

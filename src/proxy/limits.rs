@@ -285,6 +285,9 @@ pub const RUN_TTL_DEFAULT: Duration = Duration::from_secs(30);
 pub const RUN_GRACE_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a nested `run` without `--wait` waits for its siblings.
 pub const RUN_TURN_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// After this time, a nested `run` says that it waits for its turn.
+pub const RUN_TURN_NOTICE: Duration = Duration::from_secs(5);
 /// How long `redlock-proxy run` waits for news of a renewal from its keeper (the child process that holds the lock)
 /// before it treats the lock as expired. Less than `RUN_MARGIN`.
 pub const RUN_CATCH_UP: Duration = Duration::from_millis(20);

@@ -794,7 +794,7 @@ impl Session {
             if relay.may_close() {
                 self.client.stage = ClientStage::Stopped;
             } else {
-                relay.unblock(&self.service.unblocker);
+                relay.unblock();
             }
         }
     }
@@ -1165,10 +1165,15 @@ impl Session {
             self.service.unanswered.fetch_sub(1, Ordering::Relaxed);
         }
         self.queue_upstream_replies();
-        let relay = self.relay.take();
+        // The client may linger for seconds.
+        self.client.release_buffers();
+        let mut relay = self.relay.take();
+        if let Some(relay) = &mut relay {
+            relay.release_buffers();
+        }
+
         let mut has_run = relay.as_ref().is_none_or(|relay| relay.has_run_all());
-        // The copy frees the read buffer, since the client may linger for seconds.
-        let unsent = bytes::BytesMut::from(&std::mem::take(&mut self.client.input)[..]);
+        let unsent = std::mem::take(&mut self.client.input);
         let mut locks = self.locks.take();
         locks.lose();
         if has_run {

@@ -16,7 +16,7 @@ use crate::coordinator::acquire::round::AcquireRound;
 use crate::coordinator::deletes::Delete;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::tombstones::Confirmations;
-use crate::lock::{AdoptedRecord, GrantState, Moment, NodeSet, ReleaseTally, ReleaseVerdict, Resource, Token, Ttl};
+use crate::lock::{AdoptedRecord, Moment, NodeSet, ReleaseTally, ReleaseVerdict, Resource, Token, Ttl};
 use crate::primary::SingleRound;
 
 /// The release of one version of a grant.
@@ -50,23 +50,18 @@ impl AdoptedLocks {
     }
 
     /// Runs Paxos phase 2 for a release in one round trip instead of two: a primary accepts it by deleting its record, if
-    /// that still has the promise for `ballot`, or no promise for ballot 0.
+    /// that still has the promise for `ballot`.
     ///
     /// This requires that every primary has stored the lock's record. Otherwise a delete that reaches only some
     /// primaries could make the key look free, until a delayed `SET` of the original acquire completes a quorum again.
-    pub(super) async fn delete_exactly(
+    pub(super) async fn delete_promised(
         self: &Arc<Self>,
-        resource: &Resource,
-        state: &GrantState,
+        ending: &Ending<'_>,
         ballot: u32,
         give_up: Option<Moment>,
     ) -> Proposed {
-        let latest = state.latest();
-        let ending = &self.ending(resource, latest, state.kept_for(), ballot <= 1);
-        let expected = if ballot == 0 { latest.token() } else { latest.promising(ballot).token() };
-
         let started = self.coordinator.clock().now();
-        let delete = self.delete_of(ending, &expected, ending.left);
+        let delete = self.delete_of(ending, &ending.latest.promising(ballot).token(), ending.left);
         let round = self.coordinator.submit_delete(NodeSet::ALL, &delete, identity);
         self.await_verdict(&round, give_up).await;
         let verdict = round.with(|votes| votes.clone().poll()).unwrap_or(ReleaseVerdict::NoQuorum);
@@ -83,15 +78,7 @@ impl AdoptedLocks {
             return Proposed::Chosen(None);
         }
 
-        // Behind a balancer, a renewal through another proxy often defeats ballot 0. A silent member must not delay the read.
-        let is_defeated = round.with(|votes| votes.answered().without(votes.deleted()).len()) >= round.quorum.denying();
-        if ballot == 0 && is_defeated {
-            return Proposed::Lost;
-        }
-
-        // Without promises, the silent members may have a renewal.
-        let ending = &self.ending(resource, latest, state.kept_for(), ballot == 1);
-        let record = latest.released(ballot);
+        let record = ending.latest.released(ballot);
         if round.with(|votes| is_split(votes.deleted(), votes.answered(), round.quorum)) {
             return Proposed::of_release(Box::pin(self.end_on_minority(ending)).await, record);
         }

@@ -5,9 +5,6 @@
 //!    retry.
 //! 2. *Accept*: the new record is written wherever no higher ballot was promised. It is chosen once a quorum has it. A
 //!    proposer that fails here cannot know whether a later one will adopt its record, so it is in `doubt`.
-//!
-//! Ballot 0 belongs to the proxy that took the grant, for its release. No ballot is lower, so it needs no promises, and any
-//! rival's promise defeats it.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -25,7 +22,6 @@ use super::expiry::{AdoptedLock, Expiry};
 use super::last_write::WriteRound;
 use super::patience::Answers;
 use super::watch::Notified;
-use crate::adopt::is_hash;
 use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::coordinator::deletes::WakeWaiters;
@@ -122,15 +118,6 @@ impl Source<'_> {
         !members.is_empty() && members.union(lacking).len() >= read.quorum.denying()
     }
 
-    /// Whether `record` may be released without promises.
-    ///
-    /// If it is outdated, the release still deletes it from a member that lags. The client of a string wants it gone anyway.
-    /// But a hash may have been re-entered through another proxy, and would then be held on a bare majority.
-    fn owns_ballot_zero(self, record: &AdoptedRecord) -> bool {
-        let is_own_take = matches!(self, Self::LastWrite(WriteRound::Take(_), _)) && record.promised() == 0;
-        is_own_take && !is_hash(record.value()) && self.is_everywhere()
-    }
-
     /// Whether every member has had the record, by the votes that have arrived by now.
     fn is_everywhere(self) -> bool {
         match self {
@@ -221,9 +208,6 @@ impl AdoptedLocks {
         let basis = Basis { started: self.coordinator.clock().now(), sighting, give_up: start_by };
         let latest = state.latest();
         let Some(ballot) = state.next_ballot() else { return Ok(Proposed::Lost) };
-        if matches!(proposal, Proposal::Release) && source.owns_ballot_zero(latest) && !self.is_past(start_by) {
-            return Ok(self.delete_exactly(resource, state, 0, start_by).await);
-        }
 
         // The first proposal exposes the grant, so the watchers of the free key have to learn of it before. A take
         // that this proxy has completed has notified them.
@@ -272,12 +256,13 @@ impl AdoptedLocks {
                 self.note_write(resource, record, window, WriteRound::Replace(state.quorum()));
                 Proposed::Chosen(None)
             }
-            Proposal::Release if state.is_idle() && source.is_everywhere() => {
-                self.delete_exactly(resource, state, ballot, start_by).await
-            }
             Proposal::Release => {
                 let ending = self.ending(resource, latest, state.kept_for(), ballot == 1);
-                Box::pin(self.accept_release(&ending, source, (ballot, unchanged_ttl), basis)).await
+                if state.is_idle() && source.is_everywhere() {
+                    self.delete_promised(&ending, ballot, start_by).await
+                } else {
+                    Box::pin(self.accept_release(&ending, source, (ballot, unchanged_ttl), basis)).await
+                }
             }
         })
     }

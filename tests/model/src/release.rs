@@ -9,7 +9,7 @@
 //!
 //! # What the search has shown
 //!
-//! - Each deviation in [`ReleaseRules`] allows a second holder.
+//! - Each deviation in [`ReleaseRules`] allows a second holder, or harms a grant that it does not end.
 //! - The tombstone of a release that has lost keeps the grant off that member. A refill or a change of the members can
 //!   then leave the grant on a minority, where it excludes rivals but cannot be renewed.
 //!
@@ -33,6 +33,8 @@ pub const ONE_HOLDER: &str = "no second holder";
 pub const STAYS_RELEASED: &str = "an answered release stays released";
 /// Safety property: after a re-entry, the grant is on a quorum, or a rescue may put it there.
 pub const RENEWABLE: &str = "a grant whose release has lost stays renewable";
+/// Safety property: a release that begins after a re-entry was answered leaves no tombstone.
+pub const LATE_IS_HARMLESS: &str = "an outdated release has no effect";
 /// Reachability property: a rescue is about to copy a grant that is not being released.
 pub const RESCUED: &str = "a race's winner is rescued";
 /// Reachability property: nothing is left of a released grant, before any expiry.
@@ -70,6 +72,8 @@ pub enum ReleaseRules {
     RetriedAfterExpiry,
     /// A member's vote counts even after it has lost its data and has been refilled.
     VotesOutliveRefill,
+    /// The proxy that has seen every member grant the lock releases it under ballot 0, without a read or promises.
+    Unpromised,
     /// Every proxy deletes any record of the grant, and leaves no lasting tombstone.
     PlainDeletes,
 }
@@ -164,7 +168,7 @@ impl Member {
 /// The first write of a release. Marked deletes follow it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Request {
-    /// Every member had the grant: deletes this record, which has the release's promise unless its ballot is 0.
+    /// Every member had the grant: deletes this promised record.
     Exact(Record),
     /// A quorum had it: proposes this released record.
     Accept(Record),
@@ -203,8 +207,8 @@ pub struct State {
     proposals: u8,
     reply: Reply,
     is_after_event: bool,
-    /// Whether the granting proxy has seen every member store the grant. It does not learn of later proposals.
-    was_granted_by_all: bool,
+    /// Whether the release began after a re-entry was answered.
+    is_release_late: bool,
 }
 
 /// A step. A `usize` is a member's position in the sorted state, and a `u8` is a bit set of the members that are read.
@@ -214,7 +218,7 @@ pub enum Action {
     BeginRelease(u8),
     /// Likewise, knowing that every member has the grant.
     BeginExactRelease(u8),
-    /// The granting proxy releases under ballot 0, without a read or promises.
+    /// See [`ReleaseRules::Unpromised`].
     BeginUnpromisedRelease,
     /// The release's first write arrives.
     Release(usize),
@@ -512,7 +516,7 @@ impl Model for Release {
         let granted_by = |granters| {
             let mut members = vec![Member::default(); self.members - granters];
             members.resize(self.members, Member { record: Some(Record::default()), ..Member::default() });
-            State { members, was_granted_by_all: granters == self.members, ..State::default() }
+            State { members, ..State::default() }
         };
         (self.members / 2 + 1..=self.members).map(granted_by).collect()
     }
@@ -523,9 +527,8 @@ impl Model for Release {
             self.member_actions(state, at, actions);
         }
 
-        // The proxy forgets its take when that expires, or when the members change.
-        let remembers_take = !state.is_after_event || self.event == Some(Event::Refill);
-        if state.release.is_none() && state.was_granted_by_all && remembers_take {
+        let is_everywhere = state.members.iter().all(|member| member.replica().is_some());
+        if self.rules == ReleaseRules::Unpromised && state.release.is_none() && is_everywhere {
             actions.push(Action::BeginUnpromisedRelease);
         }
 
@@ -574,6 +577,8 @@ impl Model for Release {
                 state.void_votes();
             }
         }
+        let has_begun = previous.release.is_none() && state.release.is_some();
+        state.is_release_late |= has_begun && state.reply == Reply::Reentered;
         state.is_after_event |= matches!(action, Action::Expire | Action::Refill(..) | Action::Remove(_));
 
         if state.members.iter().all(|member| member.votes.delete) {
@@ -582,7 +587,6 @@ impl Model for Release {
             state.phase = state.phase.max(Phase::Answered);
         }
 
-        state.was_granted_by_all &= state.release.is_none();
         state.members.sort_unstable();
         (state != *previous).then_some(state)
     }
@@ -596,6 +600,7 @@ impl Model for Release {
             Property::<Self>::always(RENEWABLE, |model, state| {
                 state.reply != Reply::Reentered || model.is_renewable(state)
             }),
+            Property::<Self>::always(LATE_IS_HARMLESS, |_, state| !state.is_release_late || !state.has_tombstone()),
             Property::<Self>::sometimes(RESCUED, |_, state| {
                 state.release.is_none() && state.count(|member| matches!(member.guard, Guard::Claim(_))) > 0
             }),

@@ -140,9 +140,9 @@ async fn no_element_is_lost_while_blocked_clients_are_closed() {
     for &kind in Kind::all() {
         let (upstream, proxy) = upstream_and_proxy(kind, 20_000).await;
         let mut workers = JoinSet::new();
-        for _ in 0..WORKERS {
+        for requests in ["BLPOP jobs 0\r\n", "BLPOP jobs 0\r\nLLEN jobs\r\n"].repeat(WORKERS / 2) {
             let mut worker = proxy.connect().await;
-            worker.send(&["BLPOP", "jobs", "0"]).await;
+            worker.send_raw(requests).await;
             workers.spawn(async move { worker.try_read_reply().await.ok() });
         }
         let blocked = async || upstream.info("blocked_clients").await.and_then(|it| it.parse::<usize>().ok());

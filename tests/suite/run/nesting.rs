@@ -71,6 +71,16 @@ async fn nested_readers_overlap_and_exclude_a_writer() {
 }
 
 #[tokio::test]
+async fn a_step_that_waits_long_for_its_turn_names_the_remedy() {
+    let script = r#"$RUN "$KEY" sh -c 'echo begun; while echo; do sleep 0.1; done' 2>/dev/null | {
+        read -r line
+        $RUN --wait 6s "$KEY" true 2>&1 || true
+    }"#;
+    let ended = under_lock("", script).await;
+    assert!(lines(&ended)[0].contains("as in a pipeline, need --shared"), "{ended:?}");
+}
+
+#[tokio::test]
 async fn a_nested_job_ends_when_its_turn_is_lost() {
     let job = format!(r#"sh -c '{PROXY} break --yes "$KEY#nested" >/dev/null; exec sleep 600'"#);
     let ended = under_lock("", &format!(r#"$RUN --ttl 3s --on-lost 'echo hook' "$KEY" {job}"#)).await;

@@ -41,7 +41,7 @@ const MAX_KILLS: usize = 1_000;
 
 /// The name of the proxy's connections to primaries in `CLIENT LIST`. Proxies of 0.9.0 delay or refuse a refill beside
 /// `redlock-proxy` and `redlock-proxy/2`, and write no key blocker beside `redlock-proxy/3`.
-const CLIENT_NAME: &str = "redlock-proxy/4";
+const CLIENT_NAME: &str = "redlock-proxy/5";
 
 const SET_NAME: &[&[u8]] = &[b"CLIENT", b"SETNAME", CLIENT_NAME.as_bytes()];
 const CLIENT_ID: &[&[u8]] = &[b"CLIENT", b"ID"];

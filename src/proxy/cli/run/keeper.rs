@@ -129,13 +129,13 @@ impl Keeper {
             names_holder,
             is_direct: self.run.source.is_direct(),
         };
-        let on_wait = |text| _ = names_holder.then(|| self.reports.send(Report::Notice { text }));
+        let notify = |text| _ = self.reports.send(Report::Notice { text });
         let mut lock = KeptLock::new(self.reports.clone());
         tokio::select! {
             biased;
             // `run` exited before the lock was acquired. Closing the connection withdraws any grant in flight.
             _ = self.orders.recv() => return Ok(()),
-            entered = enter(&mut client, &request, self.run.inherit_permit, &mut lock, on_wait) => entered?,
+            entered = enter(&mut client, &request, self.run.inherit_permit, &mut lock, notify) => entered?,
         }
 
         // Read the clock before `run` learns of the lock, so that the hold never ends later here than it does in `run`.

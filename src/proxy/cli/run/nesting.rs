@@ -5,6 +5,7 @@
 //! and take the next.
 
 use std::env;
+use std::future::pending;
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use redlock_core::lock::Token;
 use redlock_proxy_client::protocol::{
     Grant, HeldLock, Value, {self},
 };
+use tokio::time::sleep;
 
 use super::acquire::{Request, take};
 use super::client::{Failure, Link, LockClient, now};
 use super::options::RequestArgs;
 use super::renewal::KeptLock;
-use crate::limits::{RUN_STEP_TIMEOUT, RUN_TURN_WAIT};
+use crate::limits::{RUN_STEP_TIMEOUT, RUN_TURN_NOTICE, RUN_TURN_WAIT};
 use crate::router::TURN_SUFFIX;
 
 const KEY_VARIABLE: &str = "REDLOCK_KEY";
@@ -97,8 +99,9 @@ pub(super) async fn enter(
     request: &Request<'_>,
     inherits_permit: bool,
     kept: &mut KeptLock,
-    on_wait: impl Fn(String),
+    notify: impl Fn(String),
 ) -> Result<(), Failure> {
+    let on_wait = |text| _ = request.names_holder.then(|| notify(text));
     // The lock is the job's already, so it is skipped for a sibling only if the user has limited the wait.
     let wait = request.options.wait.or(Some(RUN_TURN_WAIT));
     let turn_options = RequestArgs { wait, fence: false, ..request.options.clone() };
@@ -106,7 +109,10 @@ pub(super) async fn enter(
     for (depth, key) in names(request.key).enumerate() {
         let request = if depth == 0 { *request } else { Request { key: &key, options: &turn_options, ..*request } };
         let Some(joined) = kept.renew_during(join(client, &request, inherits_permit)).await? else {
-            let taken = kept.renew_during(take(client, &request, on_wait)).await?;
+            let taken = tokio::select! {
+                taken = kept.renew_during(take(client, &request, on_wait)) => taken?,
+                never = explain_long_turn(&key, &notify), if depth > 0 => never,
+            };
             kept.add_own(taken);
             break;
         };
@@ -119,6 +125,15 @@ pub(super) async fn enter(
         }
     }
     Ok(())
+}
+
+/// Two steps of a pipeline can wait for each other for ever, so a long wait is reported even without a terminal.
+async fn explain_long_turn<T>(turn: &str, notify: impl Fn(String)) -> T {
+    sleep(RUN_TURN_NOTICE).await;
+    notify(format!(
+        "waiting for {turn}, which another step of the outer job holds. Steps that must overlap, as in a pipeline, need --shared"
+    ));
+    pending().await
 }
 
 /// Returns the requested lock if an inherited token still holds it.

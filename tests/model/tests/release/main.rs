@@ -3,7 +3,8 @@
 use model::membership::explore;
 use model::release::Event::{Addition, Expiry, Refill, Removal, Replacement};
 use model::release::{
-    COLLECTED, Event, ONE_HOLDER, RELEASE_LOSES, RENEWABLE, RESCUED, Release, ReleaseRules, STAYS_RELEASED,
+    COLLECTED, Event, LATE_IS_HARMLESS, ONE_HOLDER, RELEASE_LOSES, RENEWABLE, RESCUED, Release, ReleaseRules,
+    STAYS_RELEASED,
 };
 
 const ALL: &[&str] = &[ONE_HOLDER, STAYS_RELEASED, RENEWABLE, RESCUED, COLLECTED, RELEASE_LOSES];
@@ -29,6 +30,12 @@ fn breaks(checked: &'static [&'static str; 1], rules: ReleaseRules, event: Optio
 #[test]
 fn a_release_is_final_or_leaves_the_grant_renewable() {
     holds(None, ALL);
+}
+
+#[test]
+fn only_promises_keep_an_outdated_release_from_harming_the_grant() {
+    holds(None, &[LATE_IS_HARMLESS]);
+    breaks(&[LATE_IS_HARMLESS], ReleaseRules::Unpromised, None);
 }
 
 #[test]
