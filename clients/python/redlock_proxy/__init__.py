@@ -15,8 +15,9 @@ from typing import Any, Literal, overload
 import redis
 
 from ._clock import now
+from ._line import TIMEOUT
 from ._lock import FencedLock, Lock
-from ._proxies import RETRY_DELAY, TIMEOUT, Proxies, is_transient
+from ._proxies import RETRY_DELAY, Proxies, is_transient
 from ._request import NotAcquired, Request
 from ._term import FencedTerm, Lost, Term
 from ._threads import Outcome

@@ -12,6 +12,9 @@ from redis.asyncio.connection import AbstractConnection
 
 Words = tuple[str | int, ...]
 
+TIMEOUT = 2.0
+"""Seconds after which a proxy counts as silent."""
+
 
 class Unsent(Exception):
     """The request could not be encoded, or the proxy could not be reached, so it has had no effect."""
@@ -38,6 +41,10 @@ class Line:
         self._in_flight: deque[tuple[float, asyncio.Future[Any]]] = deque()
         self._has_queued = asyncio.Event()
         self._is_retired = False
+
+    @property
+    def is_open(self) -> bool:
+        return self._serving is not None
 
     def send(self, limit: float, words: Callable[[], Words], connect_limit: float = math.inf) -> asyncio.Future[Any]:
         """Returns the reply, which may take `limit` seconds after the one before. `words` is called when it is sent."""

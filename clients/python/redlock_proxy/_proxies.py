@@ -1,14 +1,16 @@
-"""The connections to all proxies. Only a contended request has one to itself."""
+"""The connections to all proxies. docs/clients.md has the rule for their use."""
 
 import asyncio
 import contextlib
 import contextvars
+import copy
+import functools
 import logging
 import math
 import os
 import random
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, NamedTuple
 
 import redis
@@ -20,20 +22,14 @@ from redis.exceptions import AuthenticationError
 
 from ._address import parse_address
 from ._clock import now
-from ._line import Line, Unsent, Words
+from ._crowd import Crowd
+from ._line import TIMEOUT, Line, Unsent, Words
 from ._loop import Loop
+from ._spares import Spares
 from ._threads import DONE, Outcome
 
-TIMEOUT = 2.0
-"""Seconds after which a proxy counts as silent."""
 RETRY_DELAY = 0.1
 LOG_INTERVAL = 10.0
-IDLE_CONNECTIONS = 4
-TRIM_DELAY = 1.0
-"""Seconds for which further idle connections are kept, so that a busy key does not reconnect for each request."""
-MAX_BYPASSES = 100
-BYPASS_PAUSE = 5.0
-"""Seconds for which a lane is not bypassed after a bypass has failed to connect."""
 TRIAL_PAUSE = 1.0
 """Minimum seconds between a lane's trials. If the whole set is down, every connection is refused."""
 
@@ -64,6 +60,19 @@ def is_cut_off(error: object) -> bool:
     return isinstance(error, redis.ResponseError) and bool(re.match(r"NOQUORUM \d", str(error)))
 
 
+def cause_of(error: Unsent | redis.RedisError) -> redis.RedisError:
+    return error.error if isinstance(error, Unsent) else error
+
+
+def is_disconnect(error: object) -> bool:
+    return isinstance(error, redis.ConnectionError | redis.TimeoutError)
+
+
+def is_proxy_failure(error: object) -> bool:
+    """Whether the cause may be one proxy, rather than the request or the set."""
+    return is_disconnect(error) or is_draining(error) or is_cut_off(error)
+
+
 def is_unknown(reply: object) -> bool:
     """Whether RINSPECT has found no quorum, which it reports without an error."""
     return isinstance(reply, list) and reply[:2] == ["state", "unknown"]
@@ -79,17 +88,12 @@ class Claim(NamedTuple):
 NO_CLAIM = Claim((), "")
 
 
-class Route(NamedTuple):
-    """Sends one command on a lane, or past it."""
-
-    send: Callable[[float, Callable[[], Words]], Awaitable[Any]]
+Send = Callable[[float, Callable[[], Words]], Awaitable[Any]]
+"""Sends one command, as `Line.send` does."""
 
 
 class Lane:
-    """A shared connection.
-
-    The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys
-    is in flight, a command bypasses the lane on a connection of its own.
+    """A shared connection, on which the requests for one key form a `Crowd`.
 
     The address may be a balancer's, where a new connection reaches another proxy. So a connection to a proxy that
     drains is replaced. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection
@@ -102,47 +106,66 @@ class Lane:
         self._previous: Line | None = None
         """The connection to return to, during a trial."""
         self._next_trial = now()
-        self._holders: dict[str, str] = {}
-        self._bypasses = 0
-        self._paused_until = now()
+        self._crowds: dict[str, Crowd] = {}
 
-    @contextlib.contextmanager
-    def line_for(self, claim: Claim) -> Iterator[Route]:
-        keys = [str(key) for key in claim.keys]
-        has_rival = any(self._holders.get(key, claim.holder) != claim.holder for key in keys)
-        if has_rival and self._bypasses < MAX_BYPASSES and now() >= self._paused_until:
-            self._bypasses += 1
-            try:
-                yield Route(self._bypass)
-            finally:
-                self._bypasses -= 1
-            return
+    def sender(self, claim: Claim) -> Send:
+        return functools.partial(self._send_in_turn, claim)
 
-        self._holders.update(dict.fromkeys(keys, claim.holder))
+    async def _send_in_turn(self, claim: Claim, limit: float, words: Callable[[], Words]) -> Any:
+        crowd = self._crowd_for(claim)
+        if crowd.holder == claim.holder:
+            crowd.in_flight += 1
+        elif spare := self._proxy.spares.lend() or await self._await_turn(crowd):
+            return await self._send_on(spare, limit, words)
+
+        sent = now()
         try:
-            yield Route(self._send)
+            return await self._send(limit, words)
+        except (Unsent, redis.RedisError) as error:
+            if is_disconnect(cause := cause_of(error)):
+                crowd.fail(Unsent(cause))
+            raise
         finally:
-            for key in keys:
-                if self._holders.get(key) == claim.holder:
-                    del self._holders[key]
+            self._leave(crowd, now() - sent)
 
-    async def _bypass(self, limit: float, words: Callable[[], Words]) -> Any:
+    def _crowd_for(self, claim: Claim) -> Crowd:
+        keys = [str(key) for key in claim.keys]
+        for key in keys:
+            if key in self._crowds:
+                return self._crowds[key]
+
+        crowd = Crowd(keys, claim.holder, self._proxy.spares.want)
+        self._crowds.update(dict.fromkeys(keys, crowd))
+        return crowd
+
+    async def _await_turn(self, crowd: Crowd) -> Line | None:
+        turn = crowd.join()
         try:
-            with self._proxy.own_line(self._proxy.connect) as line:
-                return await line.send(limit, words, connect_limit=TIMEOUT)
-        except Unsent as unsent:
-            if isinstance(unsent.error, redis.DataError):
-                raise
-        except redis.ConnectionError as error:
-            # Without a handshake, a proxy at its limit refuses the command, or seems only to close the connection.
-            # The command is then in doubt, but its retry must use the lane.
-            if "max number of clients" not in str(error):
-                self._paused_until = now() + BYPASS_PAUSE
-                raise
+            return await turn
+        except asyncio.CancelledError:
+            # The turn may have come just before the cancellation.
+            if turn.done() and not turn.cancelled() and not turn.exception():
+                if spare := turn.result():
+                    self._proxy.spares.give_back(spare)
+                else:
+                    self._leave(crowd, 0)
+            raise
 
-        # The shared connection may still work, as while the name server is down.
-        self._paused_until = now() + BYPASS_PAUSE
-        return await self._send(limit, words)
+    def _leave(self, crowd: Crowd, seconds: float) -> None:
+        crowd.leave(seconds)
+        if not crowd.in_flight:
+            for key in crowd.keys:
+                self._crowds.pop(key, None)
+
+    async def _send_on(self, spare: Line, limit: float, words: Callable[[], Words]) -> Any:
+        try:
+            return await spare.send(limit, words)
+        except BaseException:
+            # After an error reply, the proxy may be about to close the connection.
+            spare.close()
+            raise
+        finally:
+            self._proxy.spares.give_back(spare)
 
     async def _send(self, limit: float, words: Callable[[], Words]) -> Any:
         line = self._line
@@ -183,46 +206,30 @@ class Proxy:
         self._logged_at = now() - LOG_INTERVAL
         # Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
         self.taking, self.keeping, self.retrying = (Lane(self) for _ in range(3))
-        self._idle: list[Line] = []
-        self._is_trim_due = False
-        self._next_purge = now()
-        # A crowd of waiters must not keep the loop busy with handshakes.
-        self._handshakes = asyncio.Semaphore(4)
-
-    @contextlib.contextmanager
-    def own_line(self, connect: Callable[[], Awaitable[AbstractConnection]]) -> Iterator[Line]:
-        """Lends a connection to one request, and closes it unless that succeeds."""
-        line = self._idle.pop() if self._idle else Line(connect)
-        try:
-            yield line
-            self._idle.insert(0, line)
-        except BaseException:
-            line.close()
-            raise
-        if len(self._idle) > IDLE_CONNECTIONS and not self._is_trim_due:
-            self._is_trim_due = True
-            asyncio.get_running_loop().call_later(TRIM_DELAY, self._trim, context=contextvars.Context())
-
-    def _trim(self) -> None:
-        self._is_trim_due = False
-        while len(self._idle) > IDLE_CONNECTIONS:
-            self._idle.pop().close()
-
-    def purge(self) -> None:
-        """Closes the idle connections after a refusal, since they may lead to the same proxy."""
-        if now() >= self._next_purge:
-            self._next_purge = now() + TRIAL_PAUSE
-            while self._idle:
-                self._idle.pop().close()
+        self.spares = Spares(self.connect)
+        self.cause: str | None = None
+        """Why this address has failed, unless it has answered since."""
 
     def report(self, error: redis.RedisError) -> None:
-        if is_transient(error) and now() >= self._logged_at + LOG_INTERVAL:
-            self._logged_at = now()
-            log.warning("a request to the proxy at %s has failed, and is retried: %s", self.name, error)
+        """Records and logs a failure, unless the request was at fault."""
+        is_refusal = isinstance(error, AuthenticationError)
+        if not is_refusal and not is_transient(error):
+            return
 
-    async def connect_in_turn(self) -> AbstractConnection:
-        async with self._handshakes:
-            return await self.connect()
+        self.cause = str(error)
+        if now() >= self._logged_at + LOG_INTERVAL:
+            self._logged_at = now()
+            if is_refusal:
+                log.warning("the proxy at %s refuses the credentials of its address: %s", self.name, error)
+            else:
+                log.warning("a request to the proxy at %s has failed, and is retried: %s", self.name, error)
+
+    async def check_credentials(self) -> None:
+        try:
+            (await self.spares.open()).close()
+        except (Unsent, redis.RedisError) as error:
+            if isinstance(cause := cause_of(error), AuthenticationError):
+                self.report(cause)
 
     async def connect(self) -> AbstractConnection:
         connection: Any = self._factory.make_connection()  # type: ignore[no-untyped-call]
@@ -251,21 +258,40 @@ class Proxies:
         self.loop = contextvars.Context().run(Loop)
         self.terms: set[asyncio.Task[None]] = set()
         self._cleanups: set[asyncio.Task[object]] = set()
+        if self.count > 1:
+            # Otherwise only a failover would reveal an address that lacks its password.
+            for proxy in self._all:
+                contextvars.Context().run(self.loop.submit, proxy.check_credentials())
 
     def __getitem__(self, index: int) -> Proxy:
         return self._all[index % self.count]
 
-    async def send(self, index: int, line: Line | Route, limit: float, words: Callable[[], Words]) -> Any:
-        """Sends a command on a line to the proxy `index`. Raises Unsent or a RedisError."""
+    async def send(self, index: int, send: Send, limit: float, words: Callable[[], Words]) -> Any:
+        """Sends a command to the proxy `index`. Raises Unsent or a RedisError."""
+        proxy = self[index]
         try:
-            reply = await line.send(limit, words)
+            reply = await send(limit, words)
         except (Unsent, redis.RedisError) as error:
-            self[index].report(error.error if isinstance(error, Unsent) else error)
-            if is_draining(error) or is_cut_off(error):
-                self[index].purge()
+            proxy.report(cause_of(error))
+            # While no connection can be opened, the spares are all the more useful. So Unsent does not count.
+            if is_proxy_failure(error):
+                proxy.spares.purge()
             raise
+        proxy.cause = None
         self.current = (index + 1 if is_unknown(reply) else index) % self.count
         return reply
+
+    def explain(self, error: redis.RedisError) -> redis.RedisError:
+        """Returns `error` for the caller. If several addresses have failed, it names the cause of each."""
+        causes = [f"{proxy.name}: {proxy.cause}" for proxy in self._all if proxy.cause]
+        is_bad_request = not is_transient(error) and not isinstance(error, AuthenticationError)
+        if len(causes) < 2 or is_bad_request:
+            return error
+
+        # Other requests may have failed with the same object.
+        explained = copy.copy(error)
+        explained.args = (f"{error} ({'; '.join(causes)})",)
+        return explained
 
     async def ask(self, *words: str | int, claim: Claim = NO_CLAIM, on_doubt: Callable[[], None] = lambda: None) -> Any:
         """Tries each proxy, and the first again, in case its connection was stale.
@@ -275,8 +301,7 @@ class Proxies:
         first = self.current
         for index in range(first, first + self.count + 1):
             try:
-                with self[index].keeping.line_for(claim) as line:
-                    return await self.send(index, line, TIMEOUT, lambda: words)
+                return await self.send(index, self[index].keeping.sender(claim), TIMEOUT, lambda: words)
             except Unsent as unsent:
                 error = unsent.error
             except redis.RedisError as failed:
@@ -284,7 +309,7 @@ class Proxies:
                 on_doubt()
             if not is_transient(error):
                 break
-        raise error
+        raise self.explain(error)
 
     def pass_over(self, index: int) -> None:
         """Starts further requests at the next proxy, since a short wait may end before it has tried them all."""

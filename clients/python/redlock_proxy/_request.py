@@ -11,8 +11,8 @@ from redis import RedisError, ResponseError
 from redis import TimeoutError as RedisTimeoutError
 
 from ._clock import now
-from ._line import Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Claim, Proxies, is_draining, is_transient
+from ._line import TIMEOUT, Unsent, Words
+from ._proxies import RETRY_DELAY, Claim, Proxies, is_draining, is_proxy_failure, is_transient
 
 LONGEST_WAIT = 10.0
 LONGEST_SHARED_WAIT = 1.0
@@ -20,6 +20,8 @@ LONGEST_DECISION = 5.0
 """Seconds that a proxy may need to settle a race, or to count late votes."""
 OVERTIME = 1.8
 """Seconds that the last replies may take after the end of a wait."""
+BALANCER_DELAY = 5.0
+"""Seconds for which a balancer may go on sending new connections to a proxy that has failed."""
 
 
 class NotAcquired(Exception):
@@ -100,8 +102,6 @@ class Acquisition:
         self._orphan: str | None = None
         self._first = proxies.current
         self._failures = 0
-        self._drains = 0
-        """The failures at a proxy that was shutting down. Until the overtime ends, they use up no attempts."""
         self._give_up = math.inf
         self._has_deadline = 0 < request.wait < math.inf
         """A request that does not wait is one try, which takes as long as its attempts do."""
@@ -114,7 +114,7 @@ class Acquisition:
                 return await self._attempts()
         except TimeoutError:
             self._proxies.pass_over(self._first)
-            raise self.last_error or self._silence() from None
+            raise self.last_error or self._proxies.explain(self._on_silence()) from None
         finally:
             if self._orphan:
                 self._proxies.clean_up(self._free_orphan_later())
@@ -124,21 +124,21 @@ class Acquisition:
         longest = min(self._request.ttl / 4, LONGEST_SHARED_WAIT if self._is_shared else LONGEST_WAIT)
         queues = False
         while True:
+            began = now()
             try:
                 await self._free_orphan()
                 grant = await self._attempt(max(0, min(self._give_up - now(), longest)) if queues else 0)
             except RedisError as error:
-                self.last_error, self._failures = error, self._failures + 1
-                self._drains += is_draining(error) and now() < self._give_up + OVERTIME
-                faults = self._failures - self._drains
-                if not is_transient(error) or (now() >= self._give_up and faults > self._proxies.count):
-                    raise
+                self.last_error = self._proxies.explain(error)
+                self._failures += 1
+                if not self._may_retry(error, began):
+                    raise self.last_error from error.__cause__ or error.__context__
                 # A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
                 moves = queues and is_draining(error)
                 queues = moves or ("NOQUORUM" in str(error) and self._has_tried_all())
                 is_urgent = moves or (self._has_deadline and now() >= self._give_up + OVERTIME / 2)
                 if not is_urgent or self._proxies.count == 1:
-                    await self._proxies.pause(max(faults - 1, 0))
+                    await self._proxies.pause(0 if is_draining(error) else self._failures - 1)
                 continue
             if grant and now() < grant.until:
                 return grant
@@ -147,6 +147,15 @@ class Acquisition:
                 await asyncio.shield(self._proxies.clean_up(release(self._proxies, self._request, grant.token)))
             if now() >= self._give_up:
                 raise NotAcquired(f"another client holds {self._request.name}")
+
+    def _may_retry(self, error: RedisError, began: float) -> bool:
+        if not is_transient(error):
+            return False
+
+        # Each proxy gets an attempt, and the first one more, in case its connection was stale.
+        is_attempt_owed = self._failures <= self._proxies.count
+        may_reach_another = is_proxy_failure(error) and began < self._give_up + BALANCER_DELAY
+        return now() < self._give_up or is_attempt_owed or may_reach_another
 
     async def _attempt(self, wait: float) -> Grant | None:
         owner = self._owner
@@ -157,9 +166,7 @@ class Acquisition:
         except TimeoutError:
             self._disown(owner)
             self._proxies.clean_up(self._release_late(sending))
-            error = self._silence()
-            self._proxies[self._first + self._failures].report(error)
-            raise error from None
+            raise self._on_silence() from None
         except asyncio.CancelledError:
             self._proxies.clean_up(self._undo(sending))
             raise
@@ -174,23 +181,30 @@ class Acquisition:
         applies = self._proxies.count > 1 and self._has_deadline and not is_last_attempt
         return self._give_up + OVERTIME / 2 if applies else None
 
-    def _silence(self) -> RedisError:
-        name = self._proxies[self._first + self._failures].name
-        return RedisTimeoutError(f"no reply from the proxy at {name} by the end of the wait")
+    def _on_silence(self) -> RedisError:
+        """Gives up on the current proxy, and returns the error for that."""
+        proxy = self._proxies[self._first + self._failures]
+        error = RedisTimeoutError(f"no reply from the proxy at {proxy.name} by the end of the wait")
+        proxy.report(error)
+        proxy.spares.purge()
+        return error
 
     async def _send(self, owner: str, wait: float) -> Grant | None:
         proxies, index, sent = self._proxies, self._first + self._failures, now()
         options = ("WAIT", round(wait * 1000)) if wait else ()
         words = self._request.command("LOCK", self._request.ttl_ms, "OWNER", owner, *options, *self._request.mode)
-        limit = wait + TIMEOUT * proxies.backoff(self._failures)
+        limit = wait + TIMEOUT * (proxies.backoff(self._failures) if self._request.wait > 0 else 1)
         # Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
         if wait or self._has_tried_all():
             limit += LONGEST_DECISION
         proxy = proxies[index]
-        claim = Claim(self._request.keys, owner)
         try:
-            with proxy.own_line(proxy.connect_in_turn) if wait else proxy.taking.line_for(claim) as line:
-                reply: Any = await proxies.send(index, line, limit, lambda: words)
+            if wait:
+                with proxy.spares.for_wait() as line:
+                    reply: Any = await proxies.send(index, line.send, limit, lambda: words)
+            else:
+                send = proxy.taking.sender(Claim(self._request.keys, owner))
+                reply = await proxies.send(index, send, limit, lambda: words)
         except Unsent as unsent:
             raise unsent.error from None
         except (RedisError, asyncio.CancelledError) as error:

@@ -9,8 +9,8 @@ import os
 import redis
 
 from ._clock import now
-from ._line import Unsent, Words
-from ._proxies import RETRY_DELAY, TIMEOUT, Claim, Lane, Proxies, log
+from ._line import TIMEOUT, Unsent, Words
+from ._proxies import RETRY_DELAY, Claim, Lane, Proxies, cause_of, log
 from ._request import Acquisition, Request, release
 from ._threads import DONE, Outcome
 
@@ -213,10 +213,10 @@ class Term:
 
         limit = TIMEOUT + (0 if is_quick else self._until - sent)
         try:
-            with lane.line_for(Claim(self._request.keys, self._token)) as line:
-                validity = await self._proxies.send(index, line, limit, within)
+            send = lane.sender(Claim(self._request.keys, self._token))
+            validity = await self._proxies.send(index, send, limit, within)
         except (Unsent, redis.RedisError) as error:
-            self._last_error = error.error if isinstance(error, Unsent) else error
+            self._last_error = self._proxies.explain(cause_of(error))
             await asyncio.sleep(RETRY_DELAY)
             return False
         if self.held and validity:
