@@ -27,7 +27,7 @@ class Body {
    */
   async run(work) {
     try {
-      this.term.signal.throwIfAborted();
+      this.term.throwIfEnded();
       return await work(this.term);
     } finally {
       this.#hasReturned = true;

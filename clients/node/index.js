@@ -4,7 +4,8 @@ const { AsyncLocalStorage } = require('node:async_hooks');
 const { hostname } = require('node:os');
 const { setTimeout: sleep } = require('node:timers/promises');
 const { Body } = require('./body.js');
-const { Proxies, RETRY_DELAY, TIMEOUT, isTransient, now } = require('./proxies.js');
+const { TIMEOUT, now } = require('./line.js');
+const { Proxies, RETRY_DELAY, isTransient } = require('./proxies.js');
 const { Acquisition, NotAcquiredError, Request } = require('./request.js');
 const { LockLostError, Term } = require('./term.js');
 
@@ -13,7 +14,7 @@ const { LockLostError, Term } = require('./term.js');
 
 const POLL_INTERVAL = 500;
 
-const thisProcess = () => `${hostname()}:${process.pid}`;
+const THIS_PROCESS = `${hostname()}:${process.pid}`;
 
 /** @param {Request} request */
 const nestingError = ({ keys }) =>
@@ -43,7 +44,7 @@ class Client {
    * @param {LockOptions} [options]
    */
   lock(keys, work, options = {}) {
-    return this.#hold(new Request([keys].flat(), thisProcess(), options), work);
+    return this.#hold(new Request([keys].flat(), THIS_PROCESS, options), work);
   }
 
   /**
@@ -52,7 +53,7 @@ class Client {
    * @returns {Promise<any>}
    */
   acquire(keys, options = {}) {
-    return this.#acquire(new Request([keys].flat(), thisProcess(), options));
+    return this.#acquire(new Request([keys].flat(), THIS_PROCESS, options));
   }
 
   /** @type {Interface['campaign']} */
@@ -103,7 +104,7 @@ class Client {
     const entered = this.#entered.getStore();
     const run = async (/** @type {Body} */ body) => {
       const result = await this.#entered.run(new Map(entered).set(name, body), () => body.run(work));
-      body.term.signal.throwIfAborted();
+      body.term.throwIfEnded();
       return result;
     };
 

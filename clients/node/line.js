@@ -6,6 +6,11 @@ const { Redis } = require('ioredis');
 /** @typedef {{ limit: number, connectLimit: number, words: () => Words, resolve: (reply: any) => void,
  *   reject: (error: unknown) => void }} Call */
 
+/** Milliseconds after which a proxy counts as silent. */
+const TIMEOUT = 2_000;
+
+const now = () => performance.now();
+
 /** The proxy could not be reached, so the request has had no effect. */
 class Unsent {
   /** @param {unknown} error */
@@ -43,6 +48,7 @@ class Line {
   #overdue;
   /** @type {(() => void) | undefined} */
   #onRetired;
+  #isWriteDue = false;
   #url;
   #options;
 
@@ -53,6 +59,10 @@ class Line {
   constructor(url, options) {
     this.#url = url;
     this.#options = options;
+  }
+
+  get isOpen() {
+    return this.#redis !== undefined;
   }
 
   /**
@@ -66,7 +76,7 @@ class Line {
       this.#redis ??= this.#connect();
       this.#queued.push({ limit, connectLimit, words, resolve, reject });
       if (!this.#overdue) this.#setDeadline();
-      if (this.#redis.status === 'ready') this.#write(this.#redis);
+      this.#scheduleWrite();
     });
   }
 
@@ -97,9 +107,10 @@ class Line {
     if (this.#onRetired && this.#inFlight.size === 0 && this.#queued.length === 0) this.close();
   }
 
-  /** @param {Call} call */
-  #settle(call) {
+  /** @type {(call: Call, report: (outcome: unknown) => void, outcome: unknown) => void} */
+  #settle(call, report, outcome) {
     if (!this.#inFlight.delete(call)) return;
+    report(outcome);
     this.#setDeadline();
     this.#closeIfDone();
   }
@@ -108,17 +119,33 @@ class Line {
     const redis = new Redis(this.#url, { ...this.#options, ...FIXED });
     const fail = (/** @type {unknown} */ error) => void (redis === this.#redis && this.close(error));
     redis.on('error', fail).on('end', () => fail(new Error('the proxy has closed the connection')));
-    return redis.on('ready', () => void (redis === this.#redis && this.#write(redis)));
+    return redis.on('ready', () => this.#scheduleWrite());
   }
 
-  /** @param {Redis} redis */
-  #write(redis) {
+  /** A system call costs more than the rest of a request, so the requests of one tick share it. */
+  #scheduleWrite() {
+    if (this.#isWriteDue) return;
+    this.#isWriteDue = true;
+    process.nextTick(() => this.#write());
+  }
+
+  #write() {
+    this.#isWriteDue = false;
+    const redis = this.#redis;
+    if (redis?.status !== 'ready') return;
+
+    const wasIdle = this.#inFlight.size === 0;
+    redis.stream.cork();
     for (const call of this.#queued.splice(0)) {
       const [name, ...words] = call.words();
       this.#inFlight.add(call);
-      if (call.connectLimit < call.limit) this.#setDeadline();
-      redis.call(String(name), words).finally(() => this.#settle(call)).then(call.resolve, call.reject);
+      redis.call(String(name), words).then(
+        (reply) => this.#settle(call, call.resolve, reply),
+        (error) => this.#settle(call, call.reject, error),
+      );
     }
+    redis.stream.uncork();
+    if (wasIdle) this.#setDeadline();
   }
 
   #setDeadline() {
@@ -132,4 +159,4 @@ class Line {
   }
 }
 
-module.exports = { Line, Unsent };
+module.exports = { Line, TIMEOUT, Unsent, now };

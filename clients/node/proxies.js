@@ -1,28 +1,20 @@
-// The connections to all proxies. Only a contended request has one to itself.
+// The connections to all proxies. docs/clients.md has the rule for their use.
 'use strict';
 const { setMaxListeners } = require('node:events');
 const { setTimeout: sleep } = require('node:timers/promises');
 const { parseAddress } = require('./address.js');
-const { Line, Unsent } = require('./line.js');
+const { Crowd } = require('./crowd.js');
+const { Line, TIMEOUT, Unsent, now } = require('./line.js');
+const { Spares } = require('./spares.js');
 
 /** @typedef {import('./line.js').Words} Words */
 /** @typedef {{ keys: string[], holder: string }} Claim The keys of a command, and its owner or token. */
 
-/** Milliseconds after which a proxy counts as silent. */
-const TIMEOUT = 2_000;
 const RETRY_DELAY = 100;
 const LOG_INTERVAL = 10_000;
-const IDLE_CONNECTIONS = 4;
-/** Further idle connections are kept for this long, so that a busy key does not reconnect for each request. */
-const TRIM_DELAY = 1_000;
-const MAX_BYPASSES = 100;
-/** For how long a lane is not bypassed after a bypass has failed to connect. */
-const BYPASS_PAUSE = 5_000;
 /** The minimum time between a lane's trials. If the whole set is down, every connection is refused. */
 const TRIAL_PAUSE = 1_000;
 const LONGEST_TIMER = 2 ** 31 - 1;
-
-const now = () => performance.now();
 
 /** @param {string} message */
 const warn = (message) => process.emitWarning(message, 'RedlockProxyWarning');
@@ -39,12 +31,15 @@ function warnOnce(kind, message) {
   warned.add(kind);
 }
 
+/** @param {any} error */
+const isReply = (error) => error?.name === 'ReplyError';
+
 /**
  * Whether a retry may succeed.
  * @param {any} error
  */
 function isTransient(error) {
-  return error?.name !== 'ReplyError' || /NOQUORUM|UPSTREAMDOWN|shutting down|max number/.test(error.message);
+  return !isReply(error) || /NOQUORUM|UPSTREAMDOWN|shutting down|max number/.test(error.message);
 }
 
 /** @param {any} error */
@@ -63,10 +58,16 @@ const isCutOff = (error) => /^NOQUORUM \d/.test(error?.message);
 const isUnknown = (reply) => reply?.[0] === 'state' && reply[1] === 'unknown';
 
 /**
- * Whether a request has failed for lack of a connection. A proxy at its limit replies without running the command.
+ * Whether the cause may be one proxy, rather than the request or the set.
  * @param {any} error
  */
-const isUnconnected = (error) => error instanceof Unsent || /^ERR max number of clients/.test(error?.message);
+const isProxyFailure = (error) => !isReply(error) || isDraining(error) || isCutOff(error);
+
+/**
+ * Whether the proxy refuses the credentials.
+ * @param {any} error
+ */
+const isRefusal = (error) => /^(NOAUTH|WRONGPASS|ERR AUTH)/.test(error?.message);
 
 /** @param {unknown} error */
 const causeOf = (error) => (error instanceof Unsent ? error.error : error);
@@ -108,21 +109,15 @@ function before(work, deadline, expire) {
 }
 
 /**
- * A shared connection.
- *
- * The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
- * in flight, a command bypasses the lane on a connection of its own.
+ * A shared connection, on which the requests for one key form a `Crowd`.
  *
  * The address may be a balancer's, where a new connection reaches another proxy. So a connection to a proxy that drains
  * is replaced. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection decides
  * which of the two stays. If the whole set is down, the previous one may be the only one that can be had.
  */
 class Lane {
-  /** @type {Map<string, string>} */
-  #holders = new Map();
-  /** @type {Set<Line>} */
-  #bypasses = new Set();
-  #pausedUntil = -Infinity;
+  /** @type {Map<string, Crowd>} */
+  #crowds = new Map();
   /** @type {Line | undefined} The connection to return to, during a trial. */
   #previous;
   #nextTrial = -Infinity;
@@ -147,43 +142,55 @@ class Lane {
 
   /** @param {Error} error */
   close(error) {
-    for (const line of [this.#line, this.#previous, ...this.#retired, ...this.#bypasses]) line?.close(error);
-    // A bypass that ends here must not reopen the shared connection.
-    this.#bypasses.clear();
+    for (const line of [this.#line, this.#previous, ...this.#retired]) line?.close(error);
   }
 
   /** @type {(claim: Claim, limit: number, words: () => Words) => Promise<any>} */
-  async #send({ keys, holder }, limit, words) {
-    const names = keys.map(String);
-    const hasRival = names.some((name) => (this.#holders.get(name) ?? holder) !== holder);
-    if (hasRival && this.#bypasses.size < MAX_BYPASSES && now() >= this.#pausedUntil) return this.#bypass(limit, words);
+  async #send(claim, limit, words) {
+    const crowd = this.#crowdFor(claim);
+    if (crowd.holder === claim.holder) {
+      crowd.inFlight++;
+    } else {
+      const spare = this.#proxy.spares.lend() ?? (await crowd.join());
+      if (spare) return this.#sendOn(spare, limit, words);
+    }
 
-    for (const name of names) this.#holders.set(name, holder);
+    const sent = now();
     try {
       return await this.#sendShared(limit, words);
+    } catch (error) {
+      if (!isReply(error)) crowd.fail(new Unsent(causeOf(error)));
+      throw error;
     } finally {
-      for (const name of names) if (this.#holders.get(name) === holder) this.#holders.delete(name);
+      crowd.leave(now() - sent);
+      if (crowd.inFlight === 0) for (const key of crowd.keys) this.#crowds.delete(key);
     }
   }
 
-  /** @type {Line['send']} */
-  async #bypass(limit, words) {
-    const line = this.#proxy.borrow();
-    this.#bypasses.add(line);
-    try {
-      const reply = await line.send(limit, words, Math.min(limit, TIMEOUT));
-      this.#proxy.giveBack(line);
-      return reply;
-    } catch (error) {
-      line.close();
-      if (!isUnconnected(error) || !this.#bypasses.has(line)) throw error;
-    } finally {
-      this.#bypasses.delete(line);
+  /** @param {Claim} claim */
+  #crowdFor({ keys, holder }) {
+    const names = keys.map(String);
+    for (const name of names) {
+      const crowd = this.#crowds.get(name);
+      if (crowd) return crowd;
     }
 
-    // The shared connection may still work, as while the name server is down.
-    this.#pausedUntil = now() + BYPASS_PAUSE;
-    return this.#sendShared(limit, words);
+    const crowd = new Crowd(names, holder, this.#proxy.spares);
+    for (const name of names) this.#crowds.set(name, crowd);
+    return crowd;
+  }
+
+  /** @type {(spare: Line, limit: number, words: () => Words) => Promise<any>} */
+  async #sendOn(spare, limit, words) {
+    try {
+      return await spare.send(limit, words);
+    } catch (error) {
+      // After an error reply, the proxy may be about to close the connection.
+      spare.close();
+      throw error;
+    } finally {
+      this.#proxy.spares.giveBack(spare);
+    }
   }
 
   /** @type {Line['send']} */
@@ -230,10 +237,8 @@ class Lane {
 }
 
 class Proxy {
-  /** @type {Line[]} */
-  #idle = [];
-  #isTrimDue = false;
-  #nextPurge = -Infinity;
+  /** @type {string | undefined} Why this address has failed, unless it has answered since. */
+  cause;
   #loggedAt = -Infinity;
 
   /**
@@ -245,58 +250,53 @@ class Proxy {
     // The credentials and the query must not reach the log.
     this.name = url.replace(/^.*(@|:\/\/)|\?.*$/g, '');
     this.newLine = () => new Line(url, options);
+    this.spares = new Spares(this.newLine);
     // Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
     this.taking = new Lane(this);
     this.keeping = new Lane(this);
     this.retrying = new Lane(this);
   }
 
-  /** Lends a connection to one request. */
-  borrow() {
-    return this.#idle.pop() ?? this.newLine();
-  }
-
-  /** @param {Line} line */
-  giveBack(line) {
-    if (this.#idle.push(line) <= IDLE_CONNECTIONS || this.#isTrimDue) return;
-    this.#isTrimDue = true;
-    setTimeout(() => this.#trim(), TRIM_DELAY).unref();
-  }
-
-  #trim() {
-    this.#isTrimDue = false;
-    while (this.#idle.length > IDLE_CONNECTIONS) this.#idle.shift()?.close();
-  }
-
-  /** Closes the idle connections after a refusal, since they may lead to the same proxy. */
-  purge() {
-    if (now() < this.#nextPurge) return;
-    this.#nextPurge = now() + TRIAL_PAUSE;
-    for (const line of this.#idle.splice(0)) line.close();
-  }
-
-  /** @param {any} error */
+  /**
+   * Records and logs a failure, unless the request was at fault.
+   * @param {any} error
+   */
   report(error) {
-    if (!isTransient(error) || now() < this.#loggedAt + LOG_INTERVAL) return;
+    if (!isTransient(error) && !isRefusal(error)) return;
+    this.cause = error.message || error.code;
+
+    if (now() < this.#loggedAt + LOG_INTERVAL) return;
     this.#loggedAt = now();
-    warn(`a request to the proxy at ${this.name} has failed, and is retried: ${error.message || error.code}`);
+    if (isRefusal(error)) warn(`the proxy at ${this.name} refuses the credentials of its address: ${this.cause}`);
+    else warn(`a request to the proxy at ${this.name} has failed, and is retried: ${this.cause}`);
+  }
+
+  async checkCredentials() {
+    try {
+      (await this.spares.open()).close();
+    } catch (error) {
+      if (isRefusal(causeOf(error))) this.report(causeOf(error));
+    }
   }
 
   /** @param {Error} error */
   close(error) {
-    for (const line of [this.taking, this.keeping, this.retrying, ...this.#idle]) line.close(error);
+    for (const line of [this.taking, this.keeping, this.retrying, this.spares]) line.close(error);
   }
 }
 
 class Proxies {
   /** The index of the proxy that has answered last. */
   current = 0;
+  /** @type {Set<() => void>} Listeners for `closing`, whose own list is searched for each one that is added. */
+  onClosing = new Set();
   /** @type {Set<Promise<unknown>>} */
   #cleanups = new Set();
   /** Ends the waits and the renewals. */
   #closing = new AbortController();
   /** Ends the cleanups too. */
   #closed = new AbortController();
+  #hasChecked = false;
   #all;
 
   /**
@@ -309,7 +309,7 @@ class Proxies {
     this.closing = this.#closing.signal;
     this.closed = this.#closed.signal;
     this.#all = urls.map((url) => new Proxy(url, options));
-    setMaxListeners(0, this.closing, this.closed);
+    setMaxListeners(0, this.closed);
   }
 
   /** @param {number} index */
@@ -323,19 +323,46 @@ class Proxies {
    * @param {Pick<Line, 'send'>} line
    * @param {number} limit
    * @param {() => Words} words
-   * @param {AbortSignal} [cancelled] Tells a failure from a line that the caller has closed.
+   * @param {() => boolean} [isCancelled] Tells a failure from a line that the caller has closed.
    */
-  async send(index, line, limit, words, cancelled) {
+  async send(index, line, limit, words, isCancelled) {
     if (this.closed.aborted) throw new Unsent(this.closed.reason);
+    this.#checkCredentialsOnce();
+
+    const proxy = this.at(index);
     try {
       const reply = await line.send(limit, words);
+      proxy.cause = undefined;
       this.current = (isUnknown(reply) ? index + 1 : index) % this.count;
       return reply;
     } catch (error) {
-      if (!cancelled?.aborted && !this.closing.aborted) this.at(index).report(causeOf(error));
-      if (isDraining(error) || isCutOff(error)) this.at(index).purge();
+      if (isCancelled?.() || this.closing.aborted) throw error;
+      proxy.report(causeOf(error));
+      // While no connection can be opened, the spares are all the more useful.
+      if (!(error instanceof Unsent) && isProxyFailure(error)) proxy.spares.purge();
       throw error;
     }
+  }
+
+  /** Otherwise only a failover would reveal an address that lacks its password. */
+  #checkCredentialsOnce() {
+    if (this.#hasChecked || this.count === 1) return;
+    this.#hasChecked = true;
+    for (const proxy of this.#all) void proxy.checkCredentials();
+  }
+
+  /**
+   * Returns `error` for the caller. If several addresses have failed, it names the cause of each.
+   * @param {any} error
+   */
+  explain(error) {
+    const causes = this.#all.filter(({ cause }) => cause).map(({ name, cause }) => `${name}: ${cause}`);
+    const isBadRequest = !isTransient(error) && !isRefusal(error);
+    if (causes.length < 2 || isBadRequest || this.closing.aborted) return error;
+
+    // Other requests may have failed with the same object. The copy has its class, and properties such as `code`.
+    const explained = new Error(`${error.message} (${causes.join('; ')})`);
+    return Object.assign(Object.setPrototypeOf(explained, Object.getPrototypeOf(error)), error);
   }
 
   /**
@@ -350,7 +377,7 @@ class Proxies {
         return await this.send(index, this.at(index).keeping.lineFor(claim), TIMEOUT, () => words);
       } catch (error) {
         if (!(error instanceof Unsent)) onDoubt?.();
-        if (!isTransient(causeOf(error)) || index === first + this.count) throw causeOf(error);
+        if (!isTransient(causeOf(error)) || index === first + this.count) throw this.explain(causeOf(error));
       }
     }
   }
@@ -391,6 +418,7 @@ class Proxies {
 
   async close() {
     this.#closing.abort(new Error('the client is closed'));
+    for (const listener of this.onClosing) listener();
     // The waits that have just ended start their cleanups.
     await new Promise(setImmediate);
     await within(Promise.all(this.#cleanups), TIMEOUT);
@@ -399,4 +427,4 @@ class Proxies {
   }
 }
 
-module.exports = { Proxies, RETRY_DELAY, TIMEOUT, before, causeOf, isDraining, isTransient, now, warn, warnOnce, within };
+module.exports = { Proxies, RETRY_DELAY, before, causeOf, isDraining, isProxyFailure, isTransient, warn, warnOnce, within };

@@ -1,9 +1,9 @@
 // Getting a lock from the proxies, and giving it back.
 'use strict';
-const { randomBytes } = require('node:crypto');
+const { randomUUID } = require('node:crypto');
 const { inspect } = require('node:util');
-const { Unsent } = require('./line.js');
-const { TIMEOUT, before, causeOf, isDraining, isTransient, now, warnOnce } = require('./proxies.js');
+const { TIMEOUT, Unsent, now } = require('./line.js');
+const { before, causeOf, isDraining, isProxyFailure, isTransient, warnOnce } = require('./proxies.js');
 
 /** @typedef {import('./proxies.js').Proxies} Proxies */
 /** @typedef {{ owner: string, token: string, until: number, fence?: number }} Grant */
@@ -14,6 +14,8 @@ const LONGEST_SHARED_WAIT = 1_000;
 const LONGEST_DECISION = 5_000;
 /** The last replies may take this long after the end of a wait. */
 const OVERTIME = 1_800;
+/** A balancer may go on sending new connections to a proxy for this long after that has failed. */
+const BALANCER_DELAY = 5_000;
 
 class NotAcquiredError extends Error {
   name = 'NotAcquiredError';
@@ -87,15 +89,15 @@ async function release(proxies, request, token) {
  * with the same owner. So its owner becomes an *orphan*: it is used only to take that lock back, and release it.
  */
 class Acquisition {
+  /** Its signal is costly to create, so only waits and pauses read that. */
   #cancelled = new AbortController();
+  #isCancelled = false;
   /** @type {string | undefined} */
   #orphan;
   /** @type {unknown} */
   #lastError;
   #failures = 0;
-  /** The failures at a proxy that was shutting down. Until the overtime ends, they use up no attempts. */
-  #drains = 0;
-  #overtimeEnd;
+  #redialsUntil;
   /** A request that does not wait has none: it is one try, which takes as long as its attempts do. */
   #deadline;
   #first;
@@ -110,8 +112,9 @@ class Acquisition {
   constructor(proxies, request) {
     this.#proxies = proxies;
     this.#request = request;
-    this.#overtimeEnd = Math.max(request.giveUp, now()) + OVERTIME;
-    this.#deadline = request.waits ? this.#overtimeEnd : Infinity;
+    const waitEnd = request.waits ? request.giveUp : now();
+    this.#redialsUntil = waitEnd + BALANCER_DELAY;
+    this.#deadline = request.waits ? waitEnd + OVERTIME : Infinity;
     this.#first = proxies.current;
     this.#owner = this.#newOwner();
   }
@@ -121,74 +124,107 @@ class Acquisition {
    * @returns {Promise<Grant>}
    */
   async run() {
-    const signals = [this.#request.signal ?? [], this.#proxies.closing].flat();
-    for (const signal of signals) signal.throwIfAborted();
-    /** @type {(event: Event) => void} */
+    const { signal } = this.#request;
+    const { closing, onClosing } = this.#proxies;
+    signal?.throwIfAborted();
+    closing.throwIfAborted();
+
+    const attempts = this.#attempts();
     let cancel = () => {};
-    const cancelled = new Promise((_, reject) => {
-      cancel = ({ target }) => {
-        const { reason } = /** @type {AbortSignal} */ (target);
+    /** @type {Promise<Grant>} */
+    const outcome = new Promise((resolve, reject) => {
+      cancel = () => {
+        const { reason } = signal?.aborted ? signal : closing;
         // Callers compare the error with their signal's reason, so it is not wrapped.
         if (this.#lastError && reason instanceof Object && !reason.cause) Reflect.set(reason, 'cause', this.#lastError);
         reject(reason);
-        this.#cancelled.abort(reason);
+        this.#cancel(reason);
       };
+      attempts.then(resolve, reject);
     });
-    for (const signal of signals) signal.addEventListener('abort', cancel);
-    const attempts = this.#attempts();
+
+    signal?.addEventListener('abort', cancel);
+    onClosing.add(cancel);
     try {
-      return await before(Promise.race([attempts, cancelled]), this.#deadline, () => this.#expire());
+      return await before(outcome, this.#deadline, () => this.#expire());
     } catch (error) {
       this.#proxies.cleanUp(this.#undo(attempts));
       throw error;
     } finally {
       // A wait may still be open at a silent proxy.
-      if (this.#failures > 0) this.#cancelled.abort();
-      for (const signal of signals) signal.removeEventListener('abort', cancel);
+      if (this.#failures > 0) this.#cancel();
+      signal?.removeEventListener('abort', cancel);
+      onClosing.delete(cancel);
     }
+  }
+
+  /** @param {unknown} [reason] */
+  #cancel(reason) {
+    this.#isCancelled = true;
+    this.#cancelled.abort(reason);
+  }
+
+  #throwIfCancelled() {
+    if (this.#isCancelled) throw this.#cancelled.signal.reason;
   }
 
   /** Ends the attempts, and returns the error for the caller. */
   #expire() {
-    const error = this.#lastError ?? this.#silence();
+    const error = this.#lastError ?? this.#proxies.explain(this.#onSilence());
     this.#proxies.passOver(this.#first);
-    this.#cancelled.abort(error);
+    this.#cancel(error);
     return error;
   }
 
-  #silence() {
-    const { name } = this.#proxies.at(this.#first + this.#failures);
-    return new Error(`no reply from the proxy at ${name} by the end of the wait`);
+  /** Gives up on the current proxy, and returns the error for that. */
+  #onSilence() {
+    const proxy = this.#proxies.at(this.#first + this.#failures);
+    const error = new Error(`no reply from the proxy at ${proxy.name} by the end of the wait`);
+    proxy.report(error);
+    proxy.spares.purge();
+    return error;
   }
 
   async #attempts() {
     const { giveUp, ttl, isShared } = this.#request;
-    const { signal } = this.#cancelled;
     // Short waits keep the place in the queue, reveal a silent proxy, and leave most of the validity.
     const longest = Math.min(ttl / 4, isShared ? LONGEST_SHARED_WAIT : LONGEST_WAIT);
-    for (let queues = false; ; signal.throwIfAborted()) {
+    for (let queues = false; ; this.#throwIfCancelled()) {
+      const began = now();
       try {
-        await this.#freeOrphan();
-        signal.throwIfAborted();
+        if (this.#orphan) await this.#freeOrphan();
+        this.#throwIfCancelled();
         const grant = await this.#attempt(queues ? Math.ceil(Math.min(giveUp - now(), longest)) : 0);
         if (grant && now() < grant.until) return grant;
         if (grant) await release(this.#proxies, this.#request, grant.token);
         [queues, this.#lastError] = [true, undefined];
       } catch (error) {
-        this.#lastError = error;
-        if (isDraining(error) && now() < this.#overtimeEnd) this.#drains++;
-        const faults = ++this.#failures - this.#drains;
-        const isOver = faults > this.#proxies.count && now() >= giveUp;
-        if (isOver || !isTransient(error)) throw error;
+        this.#lastError = this.#proxies.explain(error);
+        this.#failures++;
+        if (!this.#mayRetry(error, began)) throw this.#lastError;
         // A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
         queues &&= isDraining(error);
         const isUrgent = queues || now() >= this.#deadline - OVERTIME / 2;
-        if (!isUrgent || this.#proxies.count === 1) await this.#proxies.pause(Math.max(faults - 1, 0), signal);
+        const backoffs = isDraining(error) ? 0 : this.#failures - 1;
+        if (!isUrgent || this.#proxies.count === 1) await this.#proxies.pause(backoffs, this.#cancelled.signal);
         queues ||= String(error).includes('NOQUORUM') && this.#hasTriedAll();
         continue;
       }
       if (now() >= giveUp) throw this.#request.refusal();
     }
+  }
+
+  /**
+   * @param {unknown} error
+   * @param {number} began When the failed attempt began.
+   */
+  #mayRetry(error, began) {
+    if (!isTransient(error)) return false;
+
+    // Each proxy gets an attempt, and the first one more, in case its connection was stale.
+    const isAttemptOwed = this.#failures <= this.#proxies.count;
+    const mayReachAnother = isProxyFailure(error) && began < this.#redialsUntil;
+    return now() < this.#request.giveUp || isAttemptOwed || mayReachAnother;
   }
 
   /**
@@ -204,9 +240,7 @@ class Acquisition {
     return before(sending, this.#deadline - OVERTIME / 2, () => {
       this.#disown(owner);
       this.#proxies.cleanUp(this.#releaseLate(sending));
-      const error = this.#silence();
-      this.#proxies.at(this.#first + this.#failures).report(error);
-      return error;
+      return this.#onSilence();
     });
   }
 
@@ -217,19 +251,19 @@ class Acquisition {
    */
   async #send(owner, wait) {
     const [proxies, request, index, sent] = [this.#proxies, this.#request, this.#first + this.#failures, now()];
-    const own = wait > 0 ? proxies.at(index).borrow() : undefined;
+    const own = wait > 0 ? proxies.at(index).spares.forWait() : undefined;
     const line = own ?? proxies.at(index).taking.lineFor({ keys: request.keys, holder: owner });
     const words = request.command('LOCK', request.ttl, 'OWNER', owner, ...(wait > 0 ? ['WAIT', wait] : []), ...request.mode);
     // Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
     const decision = wait > 0 || this.#hasTriedAll() ? LONGEST_DECISION : 0;
-    const limit = Math.max(wait, 0) + decision + TIMEOUT * proxies.backoff(this.#failures);
+    const limit = Math.max(wait, 0) + decision + TIMEOUT * (request.waits ? proxies.backoff(this.#failures) : 1);
     // Only a closed connection ends a wait. A read lock cannot be taken back, so its short wait runs out.
-    const ending = request.isShared ? proxies.closed : this.#cancelled.signal;
+    const ending = own && (request.isShared ? proxies.closed : this.#cancelled.signal);
     const close = () => own?.close();
-    if (own) ending.addEventListener('abort', close);
+    ending?.addEventListener('abort', close);
     try {
-      const reply = await proxies.send(index, line, limit, () => words, this.#cancelled.signal);
-      if (own) proxies.at(index).giveBack(own);
+      const reply = await proxies.send(index, line, limit, () => words, () => this.#isCancelled);
+      if (own) proxies.at(index).spares.giveBack(own);
       return reply && { owner, token: reply[0], until: sent + Number(reply[1]), fence: reply[2] && Number(reply[2]) };
     } catch (error) {
       close();
@@ -237,7 +271,7 @@ class Acquisition {
       if (!isSettled) this.#disown(owner);
       throw causeOf(error);
     } finally {
-      ending.removeEventListener('abort', close);
+      ending?.removeEventListener('abort', close);
     }
   }
 
@@ -279,7 +313,9 @@ class Acquisition {
   }
 
   #newOwner() {
-    return `${this.#request.label}#${randomBytes(8).toString('hex')}`;
+    // Unlike `randomBytes`, this is buffered. The digits at both ends are all random.
+    const random = randomUUID();
+    return `${this.#request.label}#${random.slice(0, 8)}${random.slice(-8)}`;
   }
 }
 

@@ -1,7 +1,8 @@
 // One term of a lock, from its grant to its release.
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
-const { RETRY_DELAY, TIMEOUT, causeOf, now, warn, within } = require('./proxies.js');
+const { TIMEOUT, now } = require('./line.js');
+const { RETRY_DELAY, causeOf, warn, within } = require('./proxies.js');
 const { release } = require('./request.js');
 
 /** Milliseconds for which a renewal may delay the others. */
@@ -11,9 +12,25 @@ class LockLostError extends Error {
   name = 'LockLostError';
 }
 
+/**
+ * Every release needs one. Its stack would be costly, and show only a timer or this package.
+ * @param {string} message
+ * @param {unknown} cause
+ */
+function lossError(message, cause) {
+  const limit = Error.stackTraceLimit;
+  Reflect.set(Error, 'stackTraceLimit', 0);
+  const error = new LockLostError(message, cause ? { cause } : undefined);
+  Reflect.set(Error, 'stackTraceLimit', limit);
+  return error;
+}
+
 class Term {
   broken = false;
-  #controller = new AbortController();
+  /** @type {AbortController | undefined} */
+  #controller;
+  /** @type {LockLostError | undefined} */
+  #loss;
   /** @type {any} */
   #lastError;
   /** @type {Promise<unknown> | undefined} */
@@ -37,17 +54,25 @@ class Term {
     this.#until = until;
     this.owner = owner;
     this.fence = fence;
-    // A blocked event loop runs no timer, so every check reads the clock.
-    this.signal = Object.defineProperties(this.#controller.signal, {
-      aborted: { get: () => !this.#isHeld() },
-      throwIfAborted: {
-        value: () => {
-          if (!this.#isHeld()) throw this.signal.reason;
-        },
-      },
-    });
-    proxies.closing.addEventListener('abort', this.#schedule);
+    proxies.onClosing.add(this.#schedule);
     this.#schedule();
+  }
+
+  /** It is created on demand, since that is costly, and brief work does without. */
+  get signal() {
+    if (this.#controller) return this.#controller.signal;
+    this.#controller = new AbortController();
+    if (this.#loss) this.#controller.abort(this.#loss);
+
+    // A blocked event loop runs no timer, so every check reads the clock.
+    return Object.defineProperties(this.#controller.signal, {
+      aborted: { get: () => !this.#isHeld() },
+      throwIfAborted: { value: () => this.throwIfEnded() },
+    });
+  }
+
+  throwIfEnded() {
+    if (!this.#isHeld()) throw this.#loss;
   }
 
   get validity() {
@@ -58,7 +83,7 @@ class Term {
   async release() {
     const wasLost = !this.#released && !this.#isHeld();
     await this.end();
-    if (wasLost) throw this.signal.reason;
+    if (wasLost) throw this.#loss;
   }
 
   /** The release goes on in the background while no proxy answers, or if the caller has a loss to learn of. */
@@ -96,8 +121,9 @@ class Term {
     const message = `the lock on ${this.#request.keys.join(', ')} has ended: ${why}${cause ? ` (${cause.message})` : ''}`;
     this.#until = 0;
     clearTimeout(this.#timer);
-    this.#proxies.closing.removeEventListener('abort', this.#schedule);
-    this.#controller.abort(new LockLostError(message, cause && { cause }));
+    this.#proxies.onClosing.delete(this.#schedule);
+    this.#loss ??= lossError(message, cause);
+    this.#controller?.abort(this.#loss);
   }
 
   /** The timer keeps the process alive while it holds the lock, unless the client is closed. */
@@ -143,7 +169,7 @@ class Term {
       if (this.broken) return this.#lose('it has expired on the primaries, or was broken');
       [this.#until, this.#lastError] = [Math.max(this.#until, sent + Number(validity)), undefined];
     } catch (error) {
-      this.#lastError = causeOf(error);
+      this.#lastError = proxies.explain(causeOf(error));
       await sleep(RETRY_DELAY);
     }
   }
