@@ -21,6 +21,8 @@ const (
 	longestDecision = 5 * time.Second
 	// The last replies may take this long after the end of a wait.
 	overtime = 1800 * time.Millisecond
+	// A balancer may go on sending new connections to a proxy for this long after that has failed.
+	balancerDelay = 5 * time.Second
 )
 
 // errSilent has the type of go-redis's own timeouts, which callers may assert.
@@ -50,6 +52,8 @@ type acquisition struct {
 	first, failures int
 	giveUp          time.Time
 	lastError       atomic.Pointer[error]
+	// The index of the proxy that has got the latest attempt.
+	asked atomic.Int64
 }
 
 // acquire returns as soon as ctx or the overtime ends. It leaves nothing behind if it fails.
@@ -89,7 +93,11 @@ func (c *Client) acquire(ctx context.Context, lock Lock, label string) (*grant, 
 		return it.grant, it.err
 	case <-deadline:
 		c.passOver(a.first)
-		return nil, bare(*cmp.Or(a.lastError.Load(), &errSilent))
+		if last := a.lastError.Load(); last != nil {
+			return nil, *last
+		}
+		c.note(int(a.asked.Load()), errSilent)
+		return nil, c.explain(errSilent)
 	case <-waiting.Done():
 		return nil, withCause(cmp.Or(ctx.Err(), context.Cause(waiting)), a.lastError.Load())
 	}
@@ -105,9 +113,9 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 	if a.lock.Shared {
 		longest = min(longest, longestSharedWait)
 	}
-	// A refusal by a proxy that is shutting down is routine. Until the overtime ends, it uses up no attempt.
-	drains := 0
 	for slice := time.Duration(0); ctx.Err() == nil; {
+		began := time.Now()
+		a.asked.Store(int64(a.first + a.failures))
 		var granted *grant
 		err := a.freeOrphan()
 		if err == nil && ctx.Err() == nil {
@@ -128,13 +136,11 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 			slice = min(left, longest)
 			a.lastError.Store(nil)
 		default:
-			a.lastError.Store(&err)
-			if a.failures++; isDraining(err) && left > -overtime {
-				drains++
-			}
-			faults := a.failures - drains
-			if !isTransient(err) || left <= 0 && faults > len(a.client.proxies) {
-				return nil, bare(err)
+			explained := a.client.explain(err)
+			a.lastError.Store(&explained)
+			a.failures++
+			if !a.mayRetry(err, began) {
+				return nil, explained
 			}
 			// A waiter can be overtaken while it moves to another proxy. Only WAIT counts late votes.
 			moves := slice > 0 && isDraining(err)
@@ -144,7 +150,7 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 			}
 			isUrgent := moves || a.hasDeadline() && left <= -overtime/2
 			if !isUrgent || len(a.client.proxies) == 1 {
-				a.client.pause(ctx, max(faults-1, 0))
+				a.pauseAfter(ctx, err)
 			}
 			slice = 0
 			if left > 0 && (moves || strings.Contains(err.Error(), "NOQUORUM") && a.hasTriedAll(a.failures)) {
@@ -153,6 +159,27 @@ func (a *acquisition) attempts(ctx context.Context) (*grant, error) {
 		}
 	}
 	return nil, nil
+}
+
+// mayRetry reports whether another attempt follows the failed one that began at this time.
+func (a *acquisition) mayRetry(err error, began time.Time) bool {
+	if !isTransient(err) {
+		return false
+	}
+
+	// Each proxy gets an attempt, and the first one more, in case its connection was stale.
+	isAttemptOwed := a.failures <= len(a.client.proxies)
+	mayReachAnother := isProxyFailure(err) && began.Sub(a.giveUp) < balancerDelay
+	return time.Until(a.giveUp) > 0 || isAttemptOwed || mayReachAnother
+}
+
+// pauseAfter does not back off after a refusal by a proxy that is shutting down, which is routine.
+func (a *acquisition) pauseAfter(ctx context.Context, err error) {
+	if isDraining(err) {
+		a.client.pause(ctx, 0)
+	} else {
+		a.client.pause(ctx, a.failures-1)
+	}
 }
 
 // attempt requests the lock, and orphans the owner if the request gets no reply.
@@ -202,6 +229,9 @@ func (a *acquisition) send(ctx context.Context, owner string, failures int, wait
 	c, index, sent := a.client, a.first+failures, time.Now()
 	words := append(a.lock.command("LOCK", a.lock.TTL.Milliseconds(), "OWNER", owner), a.lock.mode()...)
 	limit := wait + timeout*c.backoff(failures)
+	if a.lock.Wait < 0 {
+		limit = timeout
+	}
 	// Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
 	if wait > 0 || a.hasTriedAll(failures) {
 		limit += longestDecision
@@ -215,7 +245,7 @@ func (a *acquisition) send(ctx context.Context, owner string, failures int, wait
 	if wait == 0 {
 		reply, err = c.at(index).taking.send(ctx, claim{a.lock.Keys, owner}, limit, func() []any { return words })
 	} else {
-		reply, err = c.at(index).sendAlone(ctx, limit, append(words, "WAIT", max(wait.Milliseconds(), 1)))
+		reply, err = c.at(index).spares.sendWait(ctx, limit, append(words, "WAIT", max(wait.Milliseconds(), 1)))
 	}
 	if ctx.Err() == nil {
 		c.note(index, err)

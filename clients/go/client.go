@@ -6,6 +6,7 @@ package redlock
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"regexp"
 	"strings"
@@ -27,6 +28,7 @@ type Client struct {
 	proxies []*proxy
 	// The index of the proxy that has answered last.
 	current atomic.Int64
+	checked sync.Once
 	// closing ends the waits, and closed the connections.
 	closing, closed          context.Context
 	endWaits, endConnections context.CancelCauseFunc
@@ -109,16 +111,46 @@ func (c *Client) at(index int) *proxy { return c.proxies[index%len(c.proxies)] }
 
 // note records the outcome of a request to one proxy.
 func (c *Client) note(index int, err error) {
+	c.checked.Do(c.checkCredentials)
+	p := c.at(index)
 	if err == nil {
+		p.cause.Store(nil)
 		c.current.Store(int64(index % len(c.proxies)))
 		return
 	}
-	if isTransient(err) {
-		c.at(index).report(err)
+
+	p.report(err)
+	// While no connection can be opened, the spares are all the more useful.
+	if isProxyFailure(err) && !errors.As(err, &unsentError{}) {
+		p.spares.purge()
 	}
-	if isDraining(err) || isCutOff(err) {
-		c.at(index).purge()
+}
+
+// checkCredentials reports an address that lacks its password, which otherwise only a failover would reveal.
+func (c *Client) checkCredentials() {
+	if len(c.proxies) > 1 {
+		for _, p := range c.proxies {
+			go p.checkCredentials()
+		}
 	}
+}
+
+// explain returns err for the caller. If several addresses have failed, it is wrapped to name the cause of each.
+func (c *Client) explain(err error) error {
+	if err == nil || !isTransient(err) && !isRefusal(err) {
+		return bare(err)
+	}
+
+	var causes []string
+	for _, p := range c.proxies {
+		if cause := p.cause.Load(); cause != nil {
+			causes = append(causes, fmt.Sprintf("%s: %v", p.options.Addr, *cause))
+		}
+	}
+	if len(causes) < 2 {
+		return bare(err)
+	}
+	return fmt.Errorf("%w (%s)", bare(err), strings.Join(causes, "; "))
 }
 
 // passOver starts further requests at the next proxy, since a short wait may end before it has tried them all.
@@ -141,7 +173,7 @@ func (c *Client) ask(ctx context.Context, claim claim, words ...any) (reply any,
 			c.passOver(index % len(c.proxies))
 		}
 		if err == nil || !isTransient(err) || index == first+len(c.proxies) {
-			return reply, isInDoubt, bare(err)
+			return reply, isInDoubt, c.explain(err)
 		}
 	}
 }
@@ -166,6 +198,17 @@ func isTransient(err error) bool {
 
 func isDraining(err error) bool {
 	return isReply(err) && strings.Contains(err.Error(), "shutting down")
+}
+
+// isProxyFailure reports whether the cause may be one proxy, rather than the request or the set.
+func isProxyFailure(err error) bool { return !isReply(err) || isDraining(err) || isCutOff(err) }
+
+var refusals = regexp.MustCompile(`^(NOAUTH|WRONGPASS|ERR AUTH)`)
+
+// isRefusal reports whether the proxy refuses the credentials.
+func isRefusal(err error) bool {
+	var reply redis.Error
+	return errors.As(err, &reply) && refusals.MatchString(reply.Error())
 }
 
 var tooFewAnswers = regexp.MustCompile(`^NOQUORUM \d`)

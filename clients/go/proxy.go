@@ -16,29 +16,25 @@ import (
 )
 
 const (
-	logInterval     = 10 * time.Second
-	idleConnections = 4
-	// Further idle connections are kept for this long, so that a busy key does not reconnect for each request.
-	trimDelay   = time.Second
-	maxBypasses = 100
-	// For how long a line is not bypassed after a bypass has failed to connect.
-	bypassPause = 5 * time.Second
+	logInterval = 10 * time.Second
 	// The minimum time between a line's trials. If the whole set is down, every connection is refused.
 	trialPause = time.Second
-	// While one connection of a line waits for its replies, the other sends the next batch.
+	// While one connection of a line waits for its replies, the other sends the next batch. The second is opened
+	// only once a reply is slow.
 	connectionsPerLine = 2
 	longestBatch       = 256
 )
 
-// A proxy has the connections to one address. Only a contended request has one to itself.
+// A proxy has the connections to one address. docs/clients.md has the rule for their use.
 type proxy struct {
 	closed  context.Context
 	options redis.Options
 	// Replies come in order. So renewals do not queue behind new locks, nor behind the retries that may take long.
 	taking, keeping, retrying *line
-	idle                      chan *connection
-	isTrimDue                 atomic.Bool
-	loggedAt, purgedAt        atomic.Pointer[time.Time]
+	spares                    *spares
+	loggedAt                  atomic.Pointer[time.Time]
+	// Why this address has failed, unless it has answered since.
+	cause atomic.Pointer[error]
 }
 
 func newProxy(closed context.Context, options redis.Options) *proxy {
@@ -48,22 +44,45 @@ func newProxy(closed context.Context, options redis.Options) *proxy {
 	options.ReadTimeout = -1
 	options.ContextTimeoutEnabled = true
 	options.PoolSize, options.MinIdleConns = 1, 0
-	p := &proxy{closed: closed, options: options, idle: make(chan *connection, maxBypasses)}
+	// CLIENT SETINFO would be relayed, and locks must not depend on the upstream.
+	options.DisableIdentity = true
+	p := &proxy{closed: closed, options: options}
+	p.spares = &spares{proxy: p}
 	p.taking, p.keeping, p.retrying = newLine(p), newLine(p), newLine(p)
 	return p
 }
 
+// report records and logs a failure, unless the request was at fault.
 func (p *proxy) report(err error) {
+	if !isTransient(err) && !isRefusal(err) {
+		return
+	}
+	p.cause.Store(&err)
+
+	message := "redlock: a request has failed, and is retried"
+	if isRefusal(err) {
+		message = "redlock: a proxy refuses the credentials of its address"
+	}
 	if isDue(&p.loggedAt, logInterval) {
-		slog.Warn("redlock: a request has failed, and is retried", "proxy", p.options.Addr, "error", err)
+		slog.Warn(message, "proxy", p.options.Addr, "error", err)
 	}
 }
 
-// purge closes the idle connections after a refusal, since they may lead to the same proxy.
-func (p *proxy) purge() {
-	if isDue(&p.purgedAt, trialPause) {
-		p.closeIdle(0)
+func (p *proxy) checkCredentials() {
+	own, err := p.open()
+	if err == nil {
+		own.close()
+	} else if isRefusal(err) {
+		p.report(err)
 	}
+}
+
+// open returns a connection that has had a reply: a proxy that is full or frozen accepts connections too.
+func (p *proxy) open() (*connection, error) {
+	own := p.connection(p.promptOptions())
+	// The proxy answers this itself, for any user that has logged in.
+	_, _, err := own.sendAlone(context.Background(), timeout, []any{"INFO", "redlock"})
+	return own, err
 }
 
 // isDue reports true at most once in each interval.
@@ -77,53 +96,6 @@ func (p *proxy) promptOptions() redis.Options {
 	options := p.options
 	options.DialTimeout = min(cmp.Or(options.DialTimeout, timeout), timeout)
 	return options
-}
-
-// sendAlone sends a request on a connection of its own. The end of ctx closes that, which cancels a wait at the proxy.
-func (p *proxy) sendAlone(ctx context.Context, limit time.Duration, words []any) (any, error) {
-	return p.sendOn(ctx, p.borrow(p.options), limit, words)
-}
-
-func (p *proxy) borrow(options redis.Options) *connection {
-	select {
-	case own := <-p.idle:
-		return own
-	default:
-		return p.connection(options)
-	}
-}
-
-func (p *proxy) sendOn(ctx context.Context, own *connection, limit time.Duration, words []any) (any, error) {
-	stop := context.AfterFunc(ctx, own.close)
-	request := newCall(context.Background(), limit, func() []any { return words })
-	// A proxy that shuts down closes the connection after its error, and a request on that would be in doubt.
-	if own.send([]*call{request}); stop() && request.err == nil {
-		select {
-		case p.idle <- own:
-			if len(p.idle) > idleConnections && !p.isTrimDue.Swap(true) {
-				time.AfterFunc(trimDelay, p.trim)
-			}
-			return request.reply, nil
-		default:
-		}
-	}
-	own.close()
-	return request.reply, request.err
-}
-
-func (p *proxy) trim() {
-	p.isTrimDue.Store(false)
-	p.closeIdle(idleConnections)
-}
-
-func (p *proxy) closeIdle(keep int) {
-	for len(p.idle) > keep {
-		select {
-		case surplus := <-p.idle:
-			surplus.close()
-		default:
-		}
-	}
 }
 
 // An unsentError means that the proxy could not be reached, so the request has had no effect.
@@ -144,19 +116,9 @@ type connection struct {
 	client *redis.Client
 	stop   func() bool
 	closed context.Context
-	// No command is written to a socket before its handshake has ended.
-	hasHandshake *atomic.Bool
 }
 
 func (p *proxy) connection(options redis.Options) *connection {
-	hasHandshake, onConnect := new(atomic.Bool), options.OnConnect
-	options.OnConnect = func(ctx context.Context, conn *redis.Conn) (err error) {
-		if onConnect != nil {
-			err = onConnect(ctx, conn)
-		}
-		hasHandshake.Store(err == nil)
-		return err
-	}
 	dial := options.Dialer
 	if dial == nil {
 		dial = (&net.Dialer{}).DialContext
@@ -172,12 +134,27 @@ func (p *proxy) connection(options redis.Options) *connection {
 		return socket, nil
 	}
 	client := redis.NewClient(&options)
-	return &connection{client, context.AfterFunc(p.closed, func() { _ = client.Close() }), p.closed, hasHandshake}
+	client.AddHook(skipHello{})
+	return &connection{client, context.AfterFunc(p.closed, func() { _ = client.Close() }), p.closed}
 }
 
 func (c *connection) close() {
 	c.stop()
 	_ = c.client.Close()
+}
+
+// sendAlone sends one request. It closes the connection if that fails, or when ctx ends.
+func (c *connection) sendAlone(ctx context.Context, limit time.Duration, words []any) (reply any, isOpen bool, err error) {
+	stop := context.AfterFunc(ctx, c.close)
+	request := newCall(context.Background(), limit, func() []any { return words })
+	c.send([]*call{request})
+
+	// A proxy that shuts down closes the connection after its error, and a request on that would be in doubt.
+	isOpen = stop() && request.err == nil
+	if !isOpen {
+		c.close()
+	}
+	return request.reply, isOpen, request.err
 }
 
 // send completes the calls. It reports whether the connection is still open.
@@ -230,12 +207,6 @@ func newCall(ctx context.Context, limit time.Duration, words func() []any) *call
 	return &call{ctx: ctx, limit: limit, words: words, done: make(chan struct{})}
 }
 
-// A claim has the keys of a command, and its owner or token.
-type claim struct {
-	keys   []string
-	holder any
-}
-
 // A pool has the connections of a line, which are replaced together. The line's mutex guards it.
 type pool struct {
 	idle      []*connection
@@ -252,60 +223,109 @@ func (p *pool) giveBack(own *connection) {
 
 // retire closes the connections once their requests have their replies.
 func (p *pool) retire() {
+	p.closeIdle()
+	p.isRetired = true
+}
+
+func (p *pool) closeIdle() {
 	for _, own := range p.idle {
 		own.close()
 	}
-	p.idle, p.isRetired = nil, true
+	p.idle = nil
 }
 
-// A line sends the requests of any number of goroutines in batches, over a fixed number of connections.
-//
-// The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
-// in flight, a command bypasses the line on a connection of its own.
+// A line sends the requests of any number of goroutines in batches, over one or two connections. The requests for one
+// key form a crowd.
 //
 // The address may be a balancer's, where a new connection reaches another proxy. So the connections to a proxy that
 // drains are replaced. Those to a proxy that is cut off are replaced on trial: the first outcome in the new pool decides
 // which of the two stays. If the whole set is down, the previous connections may be the only ones that can be had.
 type line struct {
-	proxy       *proxy
-	mutex       sync.Mutex
-	queue       []*call
-	senders     int
-	holders     map[string]any
-	bypasses    atomic.Int64
-	pausedUntil time.Time
-	pool        *pool
+	proxy        *proxy
+	mutex        sync.Mutex
+	queue        []*call
+	senders      int
+	crowds       map[string]*crowd
+	nextWidening time.Time
+	pool         *pool
 	// The pool to return to, during a trial.
 	previous  *pool
 	nextTrial time.Time
 }
 
-func newLine(p *proxy) *line { return &line{proxy: p, pool: &pool{}, holders: map[string]any{}} }
+func newLine(p *proxy) *line { return &line{proxy: p, pool: &pool{}, crowds: map[string]*crowd{}} }
 
 // send returns the reply. If ctx ends first, the request may still be sent.
 func (l *line) send(ctx context.Context, c claim, limit time.Duration, words func() []any) (any, error) {
 	if l.proxy.closed.Err() != nil {
 		return nil, unsentError{redis.ErrClosed}
 	}
-	l.mutex.Lock()
-	if l.hasRival(c) && l.bypasses.Load() < maxBypasses && !l.isPaused() {
-		l.bypasses.Add(1)
-		defer l.bypasses.Add(-1)
-		l.mutex.Unlock()
-		return l.bypass(ctx, c, limit, words)
+	rivals, way := l.enter(ctx, c)
+	if way.err != nil {
+		return nil, way.err
+	}
+	if way.spare != nil {
+		return l.proxy.spares.sendOn(ctx, way.spare, limit, words())
 	}
 
-	for _, key := range c.keys {
-		l.holders[key] = c.holder
+	sent := time.Now()
+	reply, err := l.sendShared(ctx, limit, words)
+
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if err != nil && !isReply(err) && ctx.Err() == nil {
+		rivals.fail(err)
 	}
-	defer l.forget(c)
-	request := newCall(ctx, limit, words)
-	l.queue = append(l.queue, request)
-	if l.senders < connectionsPerLine {
-		l.senders++
-		go l.drain()
+	rivals.leave(time.Since(sent))
+	if rivals.inFlight == 0 {
+		for _, key := range rivals.keys {
+			delete(l.crowds, key)
+		}
 	}
+	return reply, err
+}
+
+// enter waits until the request may be sent.
+func (l *line) enter(ctx context.Context, c claim) (*crowd, route) {
+	l.mutex.Lock()
+	rivals := l.crowdFor(c)
+	if rivals.holder == c.holder {
+		rivals.inFlight++
+		l.mutex.Unlock()
+		return rivals, route{}
+	}
+	if spare := l.proxy.spares.lend(); spare != nil {
+		l.mutex.Unlock()
+		return rivals, route{spare: spare}
+	}
+
+	queued := rivals.join()
 	l.mutex.Unlock()
+	return rivals, queued.await(ctx)
+}
+
+// crowdFor needs the mutex.
+func (l *line) crowdFor(c claim) *crowd {
+	for _, key := range c.keys {
+		if found := l.crowds[key]; found != nil {
+			return found
+		}
+	}
+
+	first := &crowd{claim: c, line: l}
+	for _, key := range c.keys {
+		l.crowds[key] = first
+	}
+	return first
+}
+
+func (l *line) sendShared(ctx context.Context, limit time.Duration, words func() []any) (any, error) {
+	request := newCall(ctx, limit, words)
+	l.mutex.Lock()
+	l.queue = append(l.queue, request)
+	l.startSender()
+	l.mutex.Unlock()
+
 	select {
 	case <-request.done:
 		l.note(request)
@@ -343,38 +363,32 @@ func (l *line) endTrial(winner, loser *pool) {
 	l.nextTrial = time.Now().Add(trialPause)
 }
 
-func (l *line) bypass(ctx context.Context, c claim, limit time.Duration, words func() []any) (any, error) {
-	own := l.proxy.borrow(l.proxy.promptOptions())
-	reply, err := l.proxy.sendOn(ctx, own, limit, words())
-	if err == nil || ctx.Err() != nil || own.hasHandshake.Load() && !errors.As(err, &unsentError{}) {
-		return reply, err
+// startSender needs the mutex.
+func (l *line) startSender() {
+	if l.senders == 0 || l.senders < connectionsPerLine && len(l.pool.idle) > 0 {
+		l.senders++
+		go l.drain()
+	}
+}
+
+// widen opens the second connection in the background, since the first is slow.
+func (l *line) widen() {
+	l.mutex.Lock()
+	from := l.pool
+	isNeeded := l.senders == 1 && len(from.idle) == 0 && time.Now().After(l.nextWidening)
+	if isNeeded {
+		l.nextWidening = time.Now().Add(openingPause)
+	}
+	l.mutex.Unlock()
+	if !isNeeded {
+		return
 	}
 
-	// The shared connection may still work, as while the name server is down.
-	l.mutex.Lock()
-	l.pausedUntil = time.Now().Add(bypassPause)
-	l.mutex.Unlock()
-	return l.send(ctx, c, limit, words)
-}
-
-// isPaused needs the mutex.
-func (l *line) isPaused() bool { return time.Now().Before(l.pausedUntil) }
-
-// hasRival needs the mutex.
-func (l *line) hasRival(c claim) bool {
-	return slices.ContainsFunc(c.keys, func(key string) bool {
-		holder, isInFlight := l.holders[key]
-		return isInFlight && holder != c.holder
-	})
-}
-
-func (l *line) forget(c claim) {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	for _, key := range c.keys {
-		if l.holders[key] == c.holder {
-			delete(l.holders, key)
-		}
+	if own, err := l.proxy.open(); err == nil {
+		l.mutex.Lock()
+		defer l.mutex.Unlock()
+		from.giveBack(own)
+		l.startSender()
 	}
 }
 
@@ -383,8 +397,8 @@ func (l *line) drain() {
 	defer l.mutex.Unlock()
 	for {
 		l.queue = slices.DeleteFunc(l.queue, func(request *call) bool { return request.ctx.Err() != nil })
-		// A further connection would fail as the bypass did, so the queue is left to the other sender.
-		if len(l.queue) == 0 || l.senders > 1 && len(l.pool.idle) == 0 && l.isPaused() {
+		// No request waits for a new connection while the other sender has one.
+		if len(l.queue) == 0 || l.senders > 1 && len(l.pool.idle) == 0 {
 			l.senders--
 			return
 		}
@@ -396,10 +410,15 @@ func (l *line) drain() {
 			request.pool = from
 		}
 		l.mutex.Unlock()
+		slow := time.AfterFunc(slowReply, l.widen)
 		isOpen := own.send(batch)
+		slow.Stop()
 		l.mutex.Lock()
 		if isOpen {
 			from.giveBack(own)
+		} else {
+			// The other connection may lead to the same proxy.
+			from.closeIdle()
 		}
 	}
 }

@@ -155,7 +155,8 @@ func (t *Term) extend(ctx context.Context, index int, isQuick bool) {
 	t.client.note(index, err)
 	switch {
 	case err != nil:
-		t.lastError.Store(&err)
+		explained := t.client.explain(err)
+		t.lastError.Store(&explained)
 		sleep(ctx, retryDelay)
 	case reply == nil:
 		if t.Held() {
