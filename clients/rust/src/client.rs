@@ -84,7 +84,10 @@ impl Client {
         match runtime.timeout(limit, outcome).await {
             Ok(Ok(outcome)) => Ok(Term::new(task, outcome?)),
             Ok(Err(_)) => Err(Error::Unavailable(task::STOPPED.to_owned())),
-            Err(_) => Err(self.last_error().unwrap_or_else(|| Error::Unavailable(task::SILENCE.to_owned()))),
+            Err(_) => {
+                self.pool.purge();
+                Err(self.last_error().unwrap_or_else(|| Error::Unavailable(task::SILENCE.to_owned())))
+            }
         }
     }
 

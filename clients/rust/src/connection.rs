@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 use tokio::time;
 
 use crate::Error;
-use crate::descriptors::Spare;
+use crate::descriptors::Placeholder;
 use crate::protocol::RequestError;
 use crate::tls::{Tls, TlsSource};
 
@@ -60,10 +60,14 @@ impl Endpoint {
         self.info.addr()
     }
 
-    /// Connects and authenticates. The socket takes the place of `spare`.
-    pub(crate) async fn connect(&self, timeout: Duration, spare: Option<Spare>) -> Result<Connection, RequestError> {
+    /// Connects and authenticates. The socket takes the place of `placeholder`.
+    pub(crate) async fn connect(
+        &self,
+        timeout: Duration,
+        placeholder: Option<Placeholder>,
+    ) -> Result<Connection, RequestError> {
         let unsent = |reason: &dyn Display| RequestError::Unsent(format!("{}: {reason}", self.address()));
-        let connection = match time::timeout(timeout, self.dial(spare)).await {
+        let connection = match time::timeout(timeout, self.dial(placeholder)).await {
             Ok(dialed) => dialed.map_err(|error| unsent(&error))?,
             Err(_) => return Err(unsent(&format_args!("no connection within {timeout:?}"))),
         };
@@ -79,18 +83,18 @@ impl Endpoint {
         }
     }
 
-    async fn dial(&self, spare: Option<Spare>) -> io::Result<Connection> {
+    async fn dial(&self, placeholder: Option<Placeholder>) -> io::Result<Connection> {
         let (host, port) = match self.address() {
             ConnectionAddr::Tcp(host, port) => (host, *port),
             #[cfg(unix)]
             ConnectionAddr::Unix(path) => {
-                drop(spare);
+                drop(placeholder);
                 return self.multiplex(tokio::net::UnixStream::connect(path).await?).await;
             }
             _ => return Err(io::ErrorKind::Unsupported.into()),
         };
         let addresses: Vec<SocketAddr> = lookup_host((host.as_str(), port)).await?.collect();
-        drop(spare);
+        drop(placeholder);
         let socket = TcpStream::connect(&*addresses).await?;
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;

@@ -4,12 +4,12 @@
 //! or other code has the rest.
 
 /// Holds the place of a connection that a request can do without. Drop it just before opening the socket.
-pub(crate) struct Spare {
+pub(crate) struct Placeholder {
     #[cfg(unix)]
     _placeholder: Option<std::os::unix::net::UnixDatagram>,
 }
 
-impl Spare {
+impl Placeholder {
     /// Returns `None` if only the reserve is left.
     #[cfg(unix)]
     pub(crate) fn take() -> Option<Self> {

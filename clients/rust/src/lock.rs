@@ -46,8 +46,8 @@ impl Lock {
 
     /// Limits the wait. The request ends within 2 s of the limit, even if no proxy answers.
     ///
-    /// [`Duration::ZERO`] means one try, which gives up if the lock is taken. It has no deadline: each proxy gets 2 s to
-    /// connect and 2 s to answer, and then the first one gets another 9 s for each.
+    /// [`Duration::ZERO`] means one try, which gives up if the lock is taken. It has no deadline: a proxy's failure is
+    /// retried for 5 s, which takes 16 s with one proxy that stays silent.
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait, ..self }
     }

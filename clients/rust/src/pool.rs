@@ -1,33 +1,31 @@
-//! The connections that all locks of a client share.
+//! The connections that all locks of a client share. docs/clients.md has the rule for their use.
 //!
 //! Replies come in order, so each proxy has three *lanes*: renewals queue neither behind new locks, nor behind the
-//! retries that wait for late votes. A request with `WAIT` has a connection to itself.
-//!
-//! The proxy runs a connection's commands for one key in turn. So while another holder's command for one of its keys is
-//! in flight, a command *bypasses* its lane, on a connection of its own too.
-//!
-//! Neither takes one of the process's last file descriptors. Without one, a bypass uses its lane, and a waiter polls.
+//! retries that wait for late votes. A request with `WAIT` has one of the [`spares`] to itself, and the
+//! requests for one key form a [`crowd`].
 //!
 //! The address may be a balancer's, where a new connection reaches another proxy. So a lane replaces a connection to a
 //! proxy that drains. One to a proxy that is cut off is replaced *on trial*: the first outcome on the new connection
 //! decides which of the two stays. If the whole set is down, the previous one may be the only one that can be had.
 
-use std::collections::HashMap;
+mod crowd;
+mod spares;
+
 use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
 use redis::{Cmd, Value};
 use tokio::sync::OnceCell;
-use tokio::task::JoinHandle;
 use tracing::subscriber::NoSubscriber;
 
+use self::crowd::Crowds;
+use self::spares::Spares;
 use crate::connection::{Connection, Endpoint};
-use crate::descriptors::Spare;
 use crate::log::Log;
-use crate::protocol::{Call, Command, Moment, RequestError, Rotation, Session, Transport};
+use crate::protocol::{Call, Causes, Command, Moment, RequestError, Rotation, Session, Transport};
 use crate::runtime::LazyRuntime;
 use crate::{Error, Lock};
 
@@ -35,18 +33,13 @@ use crate::{Error, Lock};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 /// For how long a renewal may delay the others in its lane.
 const QUICK_RENEWAL: Duration = Duration::from_millis(500);
-/// The number of connections to a proxy that are kept for later waits and bypasses.
-const IDLE_CONNECTIONS: usize = 4;
-/// Further idle connections are kept for this long, so that a busy key does not reconnect for each request.
-const TRIM_DELAY: Duration = Duration::from_secs(1);
-const MAX_BYPASSES: usize = 100;
-/// For how long a lane is not bypassed after a bypass has failed to connect.
-const BYPASS_PAUSE: Duration = Duration::from_secs(5);
 /// The minimum time between a lane's trials. If the whole set is down, every connection is refused.
 const TRIAL_PAUSE: Duration = Duration::from_secs(1);
 /// How often a waiter tries the lock while it has no connection to wait on.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const RETRIED: &str = "a request has failed, and is retried";
+const REFUSED: &str = "a proxy refuses the credentials of its address";
 
 pub(crate) struct Pool {
     /// It is here because every task that must complete refers to the pool.
@@ -54,6 +47,7 @@ pub(crate) struct Pool {
     pub(crate) log: Arc<Log>,
     proxies: Vec<Proxy>,
     health: Mutex<Health>,
+    checked: Once,
 }
 
 /// What the latest requests have shown.
@@ -61,6 +55,7 @@ struct Health {
     /// New sessions start here.
     rotation: Rotation,
     last_error: Option<String>,
+    causes: Causes,
 }
 
 impl Pool {
@@ -70,8 +65,8 @@ impl Pool {
         };
         let log = Arc::default();
         let proxies = endpoints.into_iter().map(|endpoint| Proxy::new(endpoint, Arc::clone(&log))).collect();
-        let health = Mutex::new(Health { rotation, last_error: None });
-        Ok(Self { runtime: LazyRuntime::default(), log, proxies, health })
+        let health = Mutex::new(Health { rotation, last_error: None, causes: Causes::default() });
+        Ok(Self { runtime: LazyRuntime::default(), log, proxies, health, checked: Once::new() })
     }
 
     pub(crate) fn session(self: &Arc<Self>) -> Session<Arc<Self>> {
@@ -88,12 +83,43 @@ impl Pool {
 
     /// Records a transient error. New sessions avoid the proxy, since a short wait may end before it has tried all.
     pub(crate) fn on_failure(&self, proxy: usize, error: &RequestError) {
-        self.proxies[proxy].log(error);
-        lock(&self.health).last_error = Some(error.to_string());
+        let failed = &self.proxies[proxy];
+        failed.log(RETRIED, error);
         self.pass_over(proxy);
 
-        if error.is_draining() || error.is_cut_off() {
-            self.proxies[proxy].purge();
+        let mut health = lock(&self.health);
+        health.last_error = Some(health.causes.explain(proxy, &failed.endpoint.address().to_string(), error));
+
+        // While no connection can be opened, the spares are all the more useful.
+        if error.is_proxy_failure() && !matches!(error, RequestError::Unsent(_)) {
+            failed.spares.purge();
+        }
+    }
+
+    /// Closes the idle connections after a wait has ended without a reply.
+    pub(crate) fn purge(&self) {
+        for proxy in &self.proxies {
+            proxy.spares.purge();
+        }
+    }
+
+    /// Reports an address that lacks its password, which otherwise only a failover would reveal.
+    fn check_credentials(self: &Arc<Self>) {
+        if self.proxies.len() == 1 {
+            return;
+        }
+
+        for (index, proxy) in self.proxies.iter().enumerate() {
+            // A silent address must not keep the client's thread alive.
+            let (pool, spares) = (Arc::downgrade(self), Arc::clone(&proxy.spares));
+            tokio::spawn(async move {
+                if let Err(error) = spares.open().await
+                    && error.is_refusal()
+                    && let Some(pool) = pool.upgrade()
+                {
+                    pool.proxies[index].log(REFUSED, &error);
+                }
+            });
         }
     }
 
@@ -108,6 +134,7 @@ impl Pool {
     fn on_success(&self, proxy: usize) {
         let mut health = lock(&self.health);
         health.last_error = None;
+        health.causes.clear();
         health.rotation.settle(proxy);
     }
 }
@@ -117,10 +144,17 @@ impl Transport for Arc<Pool> {
         Arc::clone(self)
     }
 
+    fn address(&self, proxy: usize) -> String {
+        self.proxies[proxy].endpoint.address().to_string()
+    }
+
     async fn send(&mut self, call: Call<'_>) -> Result<Value, RequestError> {
+        self.checked.call_once(|| self.check_credentials());
+
         let reply = self.proxies[call.proxy].send(call).await;
         match &reply {
             Err(error) if error.is_transient() => self.on_failure(call.proxy, error),
+            Err(error) if error.is_refusal() => self.proxies[call.proxy].log(REFUSED, error),
             Ok(reply) if is_unknown(reply) => self.pass_over(call.proxy),
             _ => self.on_success(call.proxy),
         }
@@ -129,27 +163,24 @@ impl Transport for Arc<Pool> {
 }
 
 struct Proxy {
-    endpoint: Endpoint,
+    endpoint: Arc<Endpoint>,
     taking: Lane,
     keeping: Lane,
     retrying: Lane,
-    idle: Arc<Mutex<Vec<Connection>>>,
-    trim: Mutex<Option<JoinHandle<()>>>,
-    next_purge: Mutex<Moment>,
+    spares: Arc<Spares>,
     log: Arc<Log>,
     next_log: Mutex<Moment>,
 }
 
 impl Proxy {
     fn new(endpoint: Endpoint, log: Arc<Log>) -> Self {
+        let endpoint = Arc::new(endpoint);
         Self {
+            spares: Arc::new(Spares::new(Arc::clone(&endpoint))),
             endpoint,
             taking: Lane::default(),
             keeping: Lane::default(),
             retrying: Lane::default(),
-            idle: Arc::default(),
-            trim: Mutex::default(),
-            next_purge: Mutex::new(Moment::now()),
             log,
             next_log: Mutex::new(Moment::now()),
         }
@@ -189,15 +220,18 @@ impl Proxy {
         encode: impl FnOnce() -> Cmd,
         timeout: Duration,
     ) -> Result<Value, RequestError> {
-        let claim = Claim::new(&lane.claims, command);
-        if claim.is_bypass {
-            match Box::pin(self.own_connection(timeout.min(TIMEOUT))).await {
-                Ok(Some(connection)) => return Box::pin(self.send_on(connection, encode, timeout)).await,
-                // The lane's connection may still work, as while the name server is down.
-                Ok(None) | Err(_) => lock(&lane.claims).paused_until = Some(Moment::now().after(BYPASS_PAUSE)),
-            }
+        let mut member = lane.crowds.join(command);
+        if let Some(spare) = member.turn(&self.spares).await? {
+            drop(member);
+            return Box::pin(spare.send(encode, timeout)).await;
         }
-        lane.send(&self.endpoint, encode, timeout).await
+
+        let reply = lane.send(&self.endpoint, encode, timeout).await;
+        match &reply {
+            Ok(_) | Err(RequestError::Reply(_)) => {}
+            Err(error) => member.fail_others(error),
+        }
+        reply
     }
 
     /// Waits on a connection of its own. Cancelling the request closes that, and so leaves the queue.
@@ -208,65 +242,17 @@ impl Proxy {
         wait: Duration,
         timeout: Duration,
     ) -> Result<Value, RequestError> {
-        if let Some(connection) = self.own_connection(timeout).await? {
-            return self.send_on(connection, || Command::Lock { lock, owner, wait }.encode(), timeout).await;
+        if let Some(connection) = self.spares.for_wait(timeout).await? {
+            return self.spares.send_on(connection, || Command::Lock { lock, owner, wait }.encode(), timeout).await;
         }
 
-        self.log(&"too few file descriptors are left to wait in the queue: raise `ulimit -n`");
+        self.log(RETRIED, &"too few file descriptors are left to wait in the queue: raise `ulimit -n`");
         tokio::time::sleep(wait.min(POLL_INTERVAL)).await;
         let poll = Command::Lock { lock, owner, wait: Duration::ZERO };
         self.send_in(&self.taking, poll, || poll.encode(), timeout).await
     }
 
-    /// Returns `None` if the process has no file descriptor to spare.
-    async fn own_connection(&self, timeout: Duration) -> Result<Option<Connection>, RequestError> {
-        let idle = std::iter::from_fn(|| lock(&self.idle).pop()).find(Connection::is_usable);
-        if idle.is_some() {
-            return Ok(idle);
-        }
-
-        let Some(spare) = Spare::take() else { return Ok(None) };
-        self.endpoint.connect(timeout, Some(spare)).await.map(Some)
-    }
-
-    async fn send_on(
-        &self,
-        connection: Connection,
-        encode: impl FnOnce() -> Cmd,
-        timeout: Duration,
-    ) -> Result<Value, RequestError> {
-        // After an error, the proxy may be about to close the connection.
-        let reply = connection.send(encode, timeout).await?;
-        self.give_back(connection);
-        Ok(reply)
-    }
-
-    fn give_back(&self, connection: Connection) {
-        let mut idle = lock(&self.idle);
-        idle.push(connection);
-
-        let mut trim = lock(&self.trim);
-        if idle.len() > IDLE_CONNECTIONS && trim.as_ref().is_none_or(JoinHandle::is_finished) {
-            let idle = Arc::downgrade(&self.idle);
-            *trim = Some(tokio::spawn(async move {
-                tokio::time::sleep(TRIM_DELAY).await;
-                if let Some(idle) = idle.upgrade() {
-                    lock(&idle).truncate(IDLE_CONNECTIONS);
-                }
-            }));
-        }
-    }
-
-    /// Closes the idle connections after a refusal, since they may lead to the same proxy.
-    fn purge(&self) {
-        if is_due(&self.next_purge, TRIAL_PAUSE) {
-            lock(&self.idle).clear();
-        }
-    }
-
-    fn log(&self, error: &dyn Display) {
-        const MESSAGE: &str = "a request has failed, and is retried";
-
+    fn log(&self, message: &'static str, error: &dyn Display) {
         if !is_due(&self.next_log, LOG_INTERVAL) {
             return;
         }
@@ -274,11 +260,12 @@ impl Proxy {
         let proxy = self.endpoint.address().to_string();
         let error = error.to_string();
         self.log.push(move || {
-            tracing::warn!(%proxy, %error, "{MESSAGE}");
+            tracing::warn!(%proxy, %error, "{message}");
 
             // A wait without a limit would otherwise hang silently, as on a wrong address or certificate.
             if tracing::dispatcher::get_default(tracing::Dispatch::is::<NoSubscriber>) {
-                let _ = writeln!(io::stderr(), "redlock-proxy-client: {MESSAGE}: {error}");
+                let address = if error.starts_with(&proxy) { String::new() } else { format!("{proxy}: ") };
+                let _ = writeln!(io::stderr(), "redlock-proxy-client: {message}: {address}{error}");
             }
         });
     }
@@ -304,7 +291,7 @@ fn is_due(next: &Mutex<Moment>, interval: Duration) -> bool {
 #[derive(Default)]
 struct Lane {
     dials: Mutex<Dials>,
-    claims: Mutex<Claims>,
+    crowds: Crowds,
 }
 
 /// One attempt to connect. All requests that wait for it share its outcome, and none queues for a dial of its own.
@@ -387,58 +374,6 @@ impl Dials {
         let previous = self.previous.take()?;
         self.next_trial = Some(Moment::now().after(TRIAL_PAUSE));
         Some(previous)
-    }
-}
-
-#[derive(Default)]
-struct Claims {
-    /// For each key in flight in the lane, the owner or token of its latest command.
-    holders: HashMap<String, String>,
-    bypasses: usize,
-    paused_until: Option<Moment>,
-}
-
-/// Counts a command as in flight, until it is dropped.
-struct Claim<'a> {
-    claims: &'a Mutex<Claims>,
-    keys: &'a [String],
-    holder: &'a str,
-    is_bypass: bool,
-}
-
-impl<'a> Claim<'a> {
-    fn new(claims: &'a Mutex<Claims>, command: Command<'a>) -> Self {
-        let (keys, holder) = match command {
-            Command::Lock { lock, owner, .. } => (&*lock.keys, owner),
-            Command::Extend { lock, token, .. } | Command::Unlock { lock, token } => (&*lock.keys, token),
-            Command::Inspect { .. } => (&[][..], ""),
-        };
-
-        let mut all = lock(claims);
-        let has_rival = keys.iter().any(|key| all.holders.get(key).is_some_and(|other| other != holder));
-        let is_bypass = has_rival && all.bypasses < MAX_BYPASSES && all.paused_until.is_none_or(Moment::has_passed);
-        if is_bypass {
-            all.bypasses += 1;
-        } else {
-            all.holders.extend(keys.iter().map(|key| (key.clone(), holder.to_owned())));
-        }
-        Self { claims, keys, holder, is_bypass }
-    }
-}
-
-impl Drop for Claim<'_> {
-    fn drop(&mut self) {
-        let mut all = lock(self.claims);
-        if self.is_bypass {
-            all.bypasses -= 1;
-            return;
-        }
-
-        for key in self.keys {
-            if all.holders.get(key).is_some_and(|latest| latest == self.holder) {
-                all.holders.remove(key);
-            }
-        }
     }
 }
 

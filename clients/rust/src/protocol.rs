@@ -5,6 +5,7 @@
 //! release.
 
 mod acquisition;
+mod causes;
 mod command;
 mod holding;
 mod renewal;
@@ -16,10 +17,11 @@ mod transport;
 pub use redis::Value;
 
 pub use self::acquisition::{Acquisition, Owners, Strategy, short_wait};
+pub(crate) use self::causes::Causes;
 pub use self::command::{Command, Grant};
 pub use self::holding::{Holding, HoldingStep, JobStep, JobTimes, MARGIN, MIN_TTL, StopCause};
 pub use self::renewal::{Event, HeldLock};
 pub use self::rotation::{FIRST_BACKOFF, Rotation};
-pub use self::session::Session;
+pub use self::session::{BALANCER_DELAY, Session};
 pub use self::time::Moment;
 pub use self::transport::{Call, RequestError, Transport};

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use self::short_waits::ShortWaits;
 use crate::client::Cleanup;
 use crate::pool::{Pool, TIMEOUT};
-use crate::protocol::{Acquisition, Command, Event, HeldLock, JobTimes, Moment, Owners};
+use crate::protocol::{Acquisition, BALANCER_DELAY, Command, Event, HeldLock, JobTimes, Moment, Owners};
 use crate::runtime::Runtime;
 use crate::{Client, Error, Lock};
 
@@ -125,6 +125,7 @@ impl Task {
         let deadline = Moment::now().after(self.lock.wait);
         let times = JobTimes { ttl: self.lock.ttl, grace: Duration::ZERO, limit: None };
         let mut session = self.client.pool.session();
+        session.redials_until = Some(deadline.after(BALANCER_DELAY));
         let mut strategy = ShortWaits::new(&self.client, &self.lock, deadline, &mut self.dismissal);
         let mut acquisition = Acquisition::new(&mut session, &self.lock, Owners::Unique(&owner_prefix));
 

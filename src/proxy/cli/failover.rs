@@ -3,8 +3,9 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use redlock_net::resolve_ahead;
-use redlock_proxy_client::protocol::Rotation;
+use redlock_proxy_client::protocol::{RequestError, Rotation};
 use tokio::time::timeout;
 
 use super::proxy::{Proxy, Status};
@@ -42,6 +43,23 @@ impl Proxies {
 
     pub(super) fn rotation(&self) -> Rotation {
         self.rotation
+    }
+
+    /// Passes a warning to `report` for each of several addresses that refuses its credentials. Otherwise only a failover
+    /// would reveal that.
+    pub(super) async fn check_credentials(&self, report: impl Fn(String)) {
+        if self.endpoints.len() == 1 {
+            return;
+        }
+
+        let check = async |proxy: &Endpoint| {
+            let Err(error) = status(proxy).await else { return };
+            if RequestError::Reply(error.to_string()).is_refusal() {
+                let address = &proxy.address;
+                report(format!("{address} refuses the credentials, and each address of a list needs its own: {error}"));
+            }
+        };
+        join_all(self.endpoints.iter().map(check)).await;
     }
 
     /// Tries each proxy once. Returns the first success, or all errors.

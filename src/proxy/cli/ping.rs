@@ -45,7 +45,12 @@ pub(super) fn run(args: &PingArgs) -> Exit {
     let checks = Checks { ready: args.ready, upstream: args.upstream };
     let result = runtime.block_on(async {
         proxies.resolve_ahead().await;
-        proxies.try_each(async |proxy| ping(proxy, checks).await).await
+        let result = proxies.try_each(async |proxy| ping(proxy, checks).await).await;
+        // Liveness needs no password, and a failure names each address already.
+        if checks.ready && result.is_ok() {
+            proxies.check_credentials(log).await;
+        }
+        result
     });
     // Do not wait for a DNS lookup that may still be running, since it has no timeout.
     runtime.shutdown_background();

@@ -2,11 +2,13 @@
 
 use std::process::Stdio;
 
-use support::{Kind, Relay, eventually, unique_key};
+use support::{Kind, Relay, TIMEOUT, eventually, unique_key};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
+use tokio::time::timeout;
 
-use super::{Ended, another_proxy, cut_off, output, rig};
-use crate::common::{LONGEST_TTL, PROXY, Rig, granted};
+use super::{Ended, another_proxy, cut_off, output, rig, run};
+use crate::common::{LONGEST_TTL, PROXY, Rig, granted, patient, start};
 
 async fn ran(words: &[&str], url: &str) -> Ended {
     let mut command = Command::new(PROXY);
@@ -113,4 +115,35 @@ async fn redials_extend_neither_a_timeout_nor_an_explicit_wait() {
         assert_eq!(ended.status, Some(69), "{ended:?}");
         assert!(ended.errors.contains("no answer within") && !ended.errors.contains("within 10"), "{ended:?}");
     }
+}
+
+#[tokio::test]
+async fn an_address_that_lacks_its_password_is_named() {
+    let proxy = start(patient(rig().await.fleet.addresses()).password("secret")).await;
+    let (first, second) = (Relay::start(proxy.address()), proxy.address());
+    let (with_password, key) = (format!("redis://:secret@{}", first.address()), unique_key("whom"));
+    let wrong = format!("{with_password},{second}");
+    let warning = format!("{second} refuses the credentials");
+
+    let ping = ran(&["ping", "--ready"], &wrong).await;
+    assert_eq!((ping.status, ping.errors.contains(&warning)), (Some(0), true), "{ping:?}");
+
+    // The job lasts until the warning has come.
+    let mut job = run(&wrong, &[&key, "cat"]).stdin(Stdio::piped()).spawn().expect("it starts");
+    let mut errors = BufReader::new(job.stderr.take().expect("a pipe")).lines();
+    let line = timeout(TIMEOUT, errors.next_line()).await.expect("a warning").expect("text");
+    assert!(line.as_ref().is_some_and(|line| line.contains(&warning)), "{line:?}");
+    assert_eq!(output(job).await.status, Some(0));
+
+    // An address that is down has refused nothing.
+    let right = format!("{with_password},127.0.0.1:1,redis://:secret@{second}");
+    for words in [&["ping", "--ready"][..], &["run", &key, "true"]] {
+        let ran = ran(words, &right).await;
+        assert_eq!((ran.status, ran.errors.as_str()), (Some(0), ""), "{words:?}");
+    }
+
+    first.refuse();
+    let failed = ran(&["run", &key, "true"], &wrong).await;
+    let causes = [format!("{}: ", first.address()), format!("{second}: NOAUTH")];
+    assert!(causes.iter().all(|cause| failed.errors.contains(cause)), "{failed:?}");
 }

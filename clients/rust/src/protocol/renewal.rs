@@ -195,6 +195,7 @@ impl<T: Transport> HeldLock<T> {
             Ok(Value::Int(millis @ 0..)) => {
                 self.renewal = None;
                 self.error = None;
+                self.session.causes.clear();
                 self.session.proxies.settle(proxy);
                 self.session.transport = transport;
                 self.holding.handle_renewed(proxy, sent_at, Duration::from_millis(millis.unsigned_abs()));
@@ -207,7 +208,9 @@ impl<T: Transport> HeldLock<T> {
                 Some(Event::Gone)
             }
             other => {
-                self.error = Some(other.err().map_or("unexpected reply to REXTEND".to_owned(), |it| it.to_string()));
+                let error =
+                    other.err().unwrap_or_else(|| RequestError::Failed("unexpected reply to REXTEND".to_owned()));
+                self.error = Some(self.session.explain(proxy, &error));
                 self.holding.handle_failure(proxy, Moment::now());
                 let progress = self.renewal.as_mut()?.proxies.get_mut(&proxy)?;
                 progress.receipt = None;

@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use redis::Value;
 
+use super::causes::Causes;
 use super::command::Command;
 use super::rotation::{FIRST_BACKOFF, Rotation};
 use super::time::Moment;
 use super::transport::{Call, RequestError, Transport};
 use crate::Error;
 
+/// How long a balancer may go on sending new connections to a proxy that has failed.
+pub const BALANCER_DELAY: Duration = Duration::from_secs(5);
 /// The longest pause between the retries that look for another proxy behind the same address.
 const REDIAL_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -22,11 +25,12 @@ pub struct Session<T> {
     pub redials_until: Option<Moment>,
     /// Whether a failed attempt of the last [`request`](Self::request) may have had its effect.
     pub(crate) has_repeated: bool,
+    pub(super) causes: Causes,
 }
 
 impl<T: Transport> Session<T> {
     pub fn new(transport: T, proxies: Rotation) -> Self {
-        Self { transport, proxies, redials_until: None, has_repeated: false }
+        Self { transport, proxies, redials_until: None, has_repeated: false, causes: Causes::default() }
     }
 
     /// Sends `command` until a proxy decides it: to every proxy once, and then with backoff until `deadline`.
@@ -51,8 +55,11 @@ impl<T: Transport> Session<T> {
     /// Prepares a retry on the next proxy. Fails if `error` is permanent, or [`Rotation::fail_over`] gives up.
     pub async fn fail_over(&mut self, error: &RequestError, time_left: Duration) -> Result<(), Error> {
         self.take_transport();
-        if let Some(permanent) = error.permanent() {
-            return Err(permanent);
+        let explained = self.explain(self.proxies.current(), error);
+        match error.permanent() {
+            Some(Error::Denied(_)) => return Err(Error::Denied(explained)),
+            Some(permanent) => return Err(permanent),
+            None => {}
         }
 
         let redial_time = match self.redials_until {
@@ -60,10 +67,15 @@ impl<T: Transport> Session<T> {
             _ => Duration::ZERO,
         };
         if !self.proxies.fail_over(time_left.max(redial_time)).await {
-            return Err(Error::Unavailable(error.to_string()));
+            return Err(Error::Unavailable(explained));
         }
         self.redials_until.take_if(|until| until.has_passed());
         Ok(())
+    }
+
+    /// See [`Causes::explain`].
+    pub(super) fn explain(&mut self, proxy: usize, error: &RequestError) -> String {
+        self.causes.explain(proxy, &self.transport.address(proxy), error)
     }
 
     /// Returns the transport, with any connection that it has to the current proxy, and continues with a fork.

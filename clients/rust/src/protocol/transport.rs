@@ -14,6 +14,9 @@ pub trait Transport: Send + Sized + 'static {
     #[must_use]
     fn fork(&self) -> Self;
 
+    /// Returns the address of the proxy with this index, without its credentials.
+    fn address(&self, proxy: usize) -> String;
+
     /// Sends one request. An error reply is an `Err`.
     fn send(&mut self, call: Call<'_>) -> impl Future<Output = Result<Value, RequestError>> + Send;
 }
@@ -60,6 +63,11 @@ impl RequestError {
         self.starts_with(&["NOQUORUM"])
     }
 
+    /// Whether the proxy refuses the credentials.
+    pub fn is_refusal(&self) -> bool {
+        self.starts_with(&["NOAUTH", "WRONGPASS", "ERR AUTH"])
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         self.starts_with(&["ERR the proxy is shutting down"])
     }
@@ -90,11 +98,11 @@ impl RequestError {
 
     /// Returns the caller's error, if this one is known to be permanent.
     pub(crate) fn permanent(&self) -> Option<Error> {
-        const DENIED: &[&str] = &["NOAUTH", "WRONGPASS", "ERR AUTH", "NOPERM", "DENIED", "ERR unknown command"];
+        const DENIED: &[&str] = &["NOPERM", "DENIED", "ERR unknown command"];
         const INVALID: &[&str] =
             &["ERR invalid", "ERR key is", "ERR names beginning", "ERR value is", "ERR wrong number", "ERR syntax"];
 
-        if self.starts_with(DENIED) {
+        if self.is_refusal() || self.starts_with(DENIED) {
             return Some(Error::Denied(self.to_string()));
         }
         self.starts_with(INVALID).then(|| Error::Invalid(self.to_string()))

@@ -20,8 +20,6 @@ const LONGEST_SHARED_WAIT: Duration = Duration::from_secs(1);
 /// A proxy may need this long to settle a race, or to count late votes.
 const LONGEST_DECISION: Duration = Duration::from_secs(5);
 const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
-/// For how long after the end of a wait a balancer may still choose a proxy that is shutting down.
-const LONGEST_DRAIN: Duration = Duration::from_secs(5);
 const MAX_TIMEOUT_DOUBLINGS: usize = 3;
 const DISMISSED: &str = "the request was cancelled";
 
@@ -65,7 +63,7 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
     }
 
     fn cleanup_timeout(&self, proxies: Rotation) -> Duration {
-        reply_timeout(proxies, Duration::ZERO)
+        reply_timeout(self.lock, proxies, Duration::ZERO)
     }
 
     async fn prepare(&mut self, _: &mut Session<Arc<Pool>>) -> Result<(), RequestError> {
@@ -78,7 +76,7 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
             let mut session = Session::new(Arc::clone(&session.transport), session.proxies);
             let lock = self.lock.clone();
             let owner = owner.to_owned();
-            let timeout = reply_timeout(session.proxies, wait);
+            let timeout = reply_timeout(self.lock, session.proxies, wait);
             async move { session.send(Command::Lock { lock: &lock, owner: &owner, wait }, timeout).await }
         });
 
@@ -109,29 +107,28 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
             return Err(Error::Unavailable(DISMISSED.to_owned()));
         }
         // A wait without a limit must not repeat a bad request forever.
-        if !error.is_transient() {
-            return Err(error.permanent().unwrap_or_else(|| Error::Invalid(error.to_string())));
+        if !error.is_transient() && error.permanent().is_none() {
+            return Err(Error::Invalid(error.to_string()));
         }
 
-        // A refusal by a proxy that is shutting down is routine, and does not use up the attempts.
-        let is_routine = error.is_draining() && !self.deadline.after(LONGEST_DRAIN).has_passed();
         // Even after the deadline, the first proxy gets a second attempt, in case its connection was stale.
-        let is_retry_owed = session.proxies.cycles() == 0 || is_routine;
-        let shortest = if is_retry_owed { FIRST_BACKOFF } else { Duration::ZERO };
+        let shortest = if session.proxies.cycles() == 0 { FIRST_BACKOFF } else { Duration::ZERO };
         session.fail_over(error, self.deadline.remaining().clamp(shortest, LONGEST_BACKOFF)).await?;
 
-        if is_routine && session.proxies.cycles() > 0 {
+        // A refusal by a proxy that is shutting down is routine, so it does not add to the backoff.
+        if error.is_draining() && session.redials_until.is_some() && session.proxies.cycles() > 0 {
             session.proxies.stay();
         }
         Ok(())
     }
 }
 
-fn reply_timeout(proxies: Rotation, wait: Duration) -> Duration {
+fn reply_timeout(lock: &Lock, proxies: Rotation, wait: Duration) -> Duration {
     // Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
     if wait.is_zero() && proxies.cycles() == 0 {
         return TIMEOUT;
     }
-    // Without the backoff, reconnects would keep a slow proxy too busy.
-    wait + LONGEST_DECISION + TIMEOUT * (1 << proxies.cycles().min(MAX_TIMEOUT_DOUBLINGS))
+    // Without the backoff, the reconnects of a long wait would keep a slow proxy too busy.
+    let doublings = if lock.wait.is_zero() { 0 } else { proxies.cycles().min(MAX_TIMEOUT_DOUBLINGS) };
+    wait + LONGEST_DECISION + TIMEOUT * (1 << doublings)
 }

@@ -10,7 +10,7 @@ use redlock_net::{
     Conversation, {self},
 };
 use redlock_proxy_client::Error;
-use redlock_proxy_client::protocol::{Call, Moment, RequestError, Session, Transport, Value};
+use redlock_proxy_client::protocol::{BALANCER_DELAY, Call, Moment, RequestError, Session, Transport, Value};
 use redlock_resp::{Answer, encode_request};
 use tokio::time::timeout;
 
@@ -21,11 +21,9 @@ use crate::cli::failover::Proxies;
 use crate::cli::proxy::{MAX_DEPTH, MAX_REPLY_BYTES, Status, printable};
 use crate::config::{Endpoint, Secret, Tcp, URL_VARIABLE};
 use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_KEEPALIVE, RUN_KEEPALIVE_PROBES};
+use crate::telemetry::NOTICE;
 
 const UNKNOWN_COMMAND: &str = "ERR unknown command";
-
-/// How long a balancer may go on sending new connections to a proxy that has failed.
-const BALANCER_DELAY: Duration = Duration::from_secs(5);
 
 /// Keep-alive detects a connection that a firewall drops during a long wait.
 const TCP: Tcp = Tcp {
@@ -86,6 +84,10 @@ pub(super) struct Link {
 impl Transport for Link {
     fn fork(&self) -> Self {
         Self { proxies: Arc::clone(&self.proxies), connection: Connection::default() }
+    }
+
+    fn address(&self, proxy: usize) -> String {
+        self.proxies[proxy].address.to_string()
     }
 
     async fn send(&mut self, call: Call<'_>) -> Result<Value, RequestError> {
@@ -219,6 +221,9 @@ pub(super) async fn open(source: &SourceArgs) -> Result<(LockClient, Option<Embe
     let link = Link { proxies: proxies.all().into(), connection: Connection::default() };
     let mut client = Session::new(link, proxies.rotation());
     client.redials_until = embedded.is_none().then(|| now().after(BALANCER_DELAY));
+
+    // The job does not wait for this, since an address may be silent.
+    tokio::spawn(async move { proxies.check_credentials(|warning| tracing::warn!(target: NOTICE, "{warning}")).await });
     Ok((client, embedded))
 }
 
