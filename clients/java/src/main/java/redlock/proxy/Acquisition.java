@@ -11,7 +11,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeoutException;
-import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 import redlock.proxy.RequestException.Kind;
 
@@ -37,6 +36,8 @@ final class Acquisition {
   private static final long LONGEST_DECISION_NANOS = SECONDS.toNanos(5);
   /** The last replies may take this long after the end of the wait. */
   private static final long OVERTIME_NANOS = MILLISECONDS.toNanos(1_800);
+  /** A balancer may send new connections to a proxy for this long after that has failed. */
+  private static final long BALANCER_DELAY_NANOS = SECONDS.toNanos(5);
 
   private static final SecureRandom RANDOM = new SecureRandom();
 
@@ -51,10 +52,8 @@ final class Acquisition {
   private int proxy;
   private boolean isWaiting;
   private long maxWaitNanos;
-  // These count from the last reply.
+  /** It counts from the last reply. */
   private int failures;
-  /** The failures at a proxy that was shutting down. They do not use up the attempts. */
-  private int drains;
 
   private RequestException lastError;
 
@@ -98,6 +97,7 @@ final class Acquisition {
         throw new IllegalStateException(RedlockClient.CLOSED);
       }
 
+      long beganAt = Time.now();
       try {
         freeOrphan();
         Reply reply = attempt();
@@ -106,7 +106,7 @@ final class Acquisition {
         }
         onRefusal();
       } catch (RequestException error) {
-        onFailure(error);
+        onFailure(error, beganAt);
       }
     }
   }
@@ -125,7 +125,7 @@ final class Acquisition {
     CompletableFuture<Reply> reply =
         waitNanos == 0
             ? proxies.send(proxy, Lane.TAKING, claim, () -> command, replyTimeoutNanos(0))
-            : proxies.sendAlone(proxy, () -> command, replyTimeoutNanos(waitNanos));
+            : proxies.sendWait(proxy, () -> command, replyTimeoutNanos(waitNanos));
 
     try {
       if (waitNanos > 0) {
@@ -173,31 +173,31 @@ final class Acquisition {
     }
     isWaiting = true;
     failures = 0;
-    drains = 0;
     lastError = null;
   }
 
-  private void onFailure(RequestException error) throws InterruptedException {
+  private void onFailure(RequestException error, long beganAt) throws InterruptedException {
     long allowedNanos = error.maxWaitNanos();
     if (allowedNanos > 0 && allowedNanos < maxWaitNanos) {
       maxWaitNanos = allowedNanos;
       return;
     }
 
-    lastError = error;
+    lastError = proxies.explain(proxy, error);
     failures++;
-    drains += error.isDraining() ? 1 : 0;
     proxy = (proxy + 1) % proxies.count();
     // Only a request with WAIT counts late votes.
     isWaiting |= error.isNoQuorum() && failures >= proxies.count();
 
-    // The overtime is for one attempt at each proxy, and one more in case of a stale connection.
-    long end = failures - drains > proxies.count() ? deadline : deadline + OVERTIME_NANOS;
-    if (request.isOneTry() && failures <= proxies.count()) {
-      end = Time.FOREVER;
+    // Each proxy gets an attempt, and the first one more, in case its connection was stale.
+    boolean isAttemptOwed = failures <= proxies.count();
+    boolean mayReachAnother = error.isProxyFailure() && beganAt - deadline < BALANCER_DELAY_NANOS;
+    long end = deadline;
+    if (isAttemptOwed || mayReachAnother) {
+      end = request.isOneTry() ? Time.FOREVER : deadline + OVERTIME_NANOS;
     }
     if (!error.isTransient() || Time.now() >= end) {
-      throw new RedlockException("cannot acquire the lock " + request, error);
+      throw new RedlockException("cannot acquire the lock " + request, lastError);
     }
     NANOSECONDS.sleep(Math.min(proxies.backoffNanos(failures), Time.until(end)));
   }
@@ -231,7 +231,8 @@ final class Acquisition {
     if (waitNanos == 0 && failures < proxies.count()) {
       return Proxies.TIMEOUT_NANOS;
     }
-    return waitNanos + LONGEST_DECISION_NANOS + proxies.scaled(Proxies.TIMEOUT_NANOS, failures);
+    long timeoutNanos = proxies.scaled(Proxies.TIMEOUT_NANOS, request.isOneTry() ? 0 : failures);
+    return waitNanos + LONGEST_DECISION_NANOS + timeoutNanos;
   }
 
   private String newOwner() {

@@ -11,7 +11,6 @@ import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.IntFunction;
 import java.util.function.Supplier;
-import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 import redlock.proxy.RequestException.Kind;
 

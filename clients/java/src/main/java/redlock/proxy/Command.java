@@ -17,7 +17,8 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
     RMEXTEND,
     RUNLOCK,
     RMUNLOCK,
-    RINSPECT;
+    RINSPECT,
+    INFO;
 
     private final byte[] bytes = name().getBytes(StandardCharsets.US_ASCII);
 
@@ -53,6 +54,11 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
 
   static Command inspect(String key) {
     return new Command(Verb.RINSPECT, new CommandArgs<>(StringCodec.UTF8).addKey(key));
+  }
+
+  /** The proxy answers this itself, for any user that has logged in. */
+  static Command probe() {
+    return new Command(Verb.INFO, new CommandArgs<>(StringCodec.UTF8).add("redlock"));
   }
 
   private static Command on(LockRequest request, Verb forOne, Verb forSeveral) {

@@ -9,7 +9,6 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
-import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 
 /**
@@ -143,6 +142,19 @@ final class Lease {
     return next.done;
   }
 
+  /** Like {@link #limitTo}, with a ttl that is raised to that time. */
+  CompletableFuture<Void> holdFor(long nanos) {
+    synchronized (this) {
+      maxTtlNanos = Math.max(maxTtlNanos, nanos);
+    }
+    return limitTo(nanos);
+  }
+
+  /** Returns whether the lock lasts until about its limit without a further renewal. */
+  synchronized boolean coversLimit() {
+    return LockRequest.ttlCovering(Time.until(validUntil)) >= Time.until(limitAt);
+  }
+
   /** Like {@link #limitTo}, with extensions that cover as much of that time as the proxy allows. */
   CompletableFuture<Void> leaveFor(long nanos) {
     synchronized (this) {
@@ -222,8 +234,11 @@ final class Lease {
     attempt.round.done.thenRun(() -> pending.cancel(false));
     pending.whenComplete(
         (reply, error) -> {
+          if (pending.isCancelled()) {
+            return;
+          }
           if (error != null) {
-            onFailure(attempt, RequestException.unwrap(error));
+            onFailure(attempt, proxies.explain(attempt.proxy, RequestException.unwrap(error)));
           } else if (reply.isNull()) {
             onGone();
           } else {

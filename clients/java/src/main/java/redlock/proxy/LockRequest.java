@@ -65,8 +65,8 @@ public final class LockRequest {
   /**
    * Limits the wait. The request ends within 2 s of the limit, even if no proxy answers.
    *
-   * <p>Zero is one try instead of a limit. It gives up if the lock is taken, or once each proxy has
-   * failed and one more attempt has too. That takes 11 s with one proxy that is silent.
+   * <p>Zero is one try instead of a limit. It gives up if the lock is taken. A proxy's failure is
+   * retried for 5 s, which takes 16 s with one proxy that stays silent.
    */
   public LockRequest waitAtMost(Duration wait) {
     return new LockRequest(keys, mode, ttlNanos, Time.nanos(wait), limitNanos);

@@ -4,12 +4,13 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.IntFunction;
 import java.util.function.Supplier;
-import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
+import redlock.proxy.RequestException.Kind;
 
 /**
  * The proxies of one set, which are tried round robin, starting with the one that answered last. An
@@ -49,14 +50,21 @@ final class Proxies {
     connections.forEach(connection -> connection.connectWithin(TIMEOUT_NANOS));
   }
 
+  /** Reports an address that lacks its password, which otherwise only a failover would reveal. */
+  void checkCredentials() {
+    if (count() > 1) {
+      all.forEach(Proxy::checkCredentials);
+    }
+  }
+
   CompletableFuture<Reply> send(
       int index, Lane lane, Claim claim, Supplier<Command> command, long timeoutNanos) {
     return observe(index, at(index).send(lane, claim, command, timeoutNanos));
   }
 
-  /** See {@link Proxy#sendAlone}. */
-  CompletableFuture<Reply> sendAlone(int index, Supplier<Command> command, long timeoutNanos) {
-    return observe(index, at(index).sendAlone(command, timeoutNanos));
+  /** See {@link Spares#sendWait}. */
+  CompletableFuture<Reply> sendWait(int index, Supplier<Command> command, long timeoutNanos) {
+    return observe(index, at(index).spares.sendWait(command, timeoutNanos));
   }
 
   /**
@@ -73,10 +81,27 @@ final class Proxies {
   /** New requests avoid a proxy that has failed: a short wait may end before it has tried all. */
   void onFailure(int index, RequestException error) {
     current.compareAndSet(index % count(), (index + 1) % count());
-    at(index).log(error);
-    if (error.isDraining() || error.isCutOff()) {
-      at(index).purge();
+    at(index).report(error);
+    // While no connection can be opened, the spares are all the more useful.
+    if (error.isProxyFailure() && error.kind != Kind.UNSENT) {
+      at(index).spares.purge();
     }
+  }
+
+  /** Returns the error for the caller. If several addresses have failed, it names each cause. */
+  RequestException explain(int index, RequestException error) {
+    if (!error.isTransient() && !error.isRefusal()) {
+      return error;
+    }
+
+    // The request's own callback may not have run yet.
+    at(index).report(error);
+    List<String> causes = all.stream().map(Proxy::cause).filter(Objects::nonNull).toList();
+    if (causes.size() < 2) {
+      return error;
+    }
+    String message = error.getMessage() + " (" + String.join("; ", causes) + ")";
+    return new RequestException(error.kind, message, error.getCause());
   }
 
   /** Returns the pause before a retry. There is one only after each cycle through the proxies. */
@@ -97,6 +122,7 @@ final class Proxies {
     reply.whenComplete(
         (answer, error) -> {
           if (error == null) {
+            at(index).onSuccess();
             current.set((answer.isUnknown() ? index + 1 : index) % count());
           } else if (error instanceof RequestException failure && failure.isTransient()) {
             onFailure(index, failure);
@@ -134,7 +160,7 @@ final class Proxies {
       RequestException failure = RequestException.unwrap(error);
       boolean isOver = failures > count() && Time.now() >= deadline;
       if (isOver || !failure.isTransient()) {
-        result.completeExceptionally(failure);
+        result.completeExceptionally(explain(first + failures - 1, failure));
       } else {
         resources.schedule(backoffNanos(failures), this);
       }

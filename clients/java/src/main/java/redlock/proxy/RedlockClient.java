@@ -16,7 +16,6 @@ import java.util.function.Consumer;
 import java.util.function.IntFunction;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
-import redlock.proxy.Claims.Claim;
 import redlock.proxy.Proxy.Lane;
 
 /**
@@ -50,6 +49,7 @@ public final class RedlockClient implements AutoCloseable {
     proxies = new Proxies(endpoints);
     cleanup = new Cleanup(proxies);
     proxies.warmUp(WARM_UP_NANOS);
+    proxies.checkCredentials();
   }
 
   /**

@@ -5,7 +5,6 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import io.lettuce.core.RedisCommandExecutionException;
 import java.security.cert.CertificateException;
 import java.util.concurrent.CompletionException;
-import java.util.concurrent.TimeoutException;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -14,6 +13,7 @@ final class RequestException extends Exception {
   private static final long serialVersionUID = 1;
   private static final Pattern TRANSIENT =
       Pattern.compile("NOQUORUM|UPSTREAMDOWN|LOADING|ERR (max number|the proxy is shutting down)");
+  private static final Pattern REFUSAL = Pattern.compile("NOAUTH|WRONGPASS|ERR AUTH");
   private static final Pattern TOO_FEW_ANSWERS = Pattern.compile("NOQUORUM \\d");
   private static final Pattern MAX_TTL =
       Pattern.compile("ERR invalid expire time.* (\\d{1,12}) milliseconds");
@@ -63,13 +63,14 @@ final class RequestException extends Exception {
     return kind != Kind.REPLY || TRANSIENT.matcher(getMessage()).lookingAt();
   }
 
-  /** Whether it had no connection. A proxy at its limit replies without running the command. */
-  boolean isUnconnected() {
-    return kind == Kind.UNSENT || getMessage().startsWith("ERR max number of clients");
+  /** Whether the cause may be one proxy, rather than the request or the set. */
+  boolean isProxyFailure() {
+    return kind != Kind.REPLY || isDraining() || isCutOff();
   }
 
-  boolean isDisconnect() {
-    return kind == Kind.IN_DOUBT && !(getCause() instanceof TimeoutException);
+  /** Whether the proxy refuses the credentials. */
+  boolean isRefusal() {
+    return REFUSAL.matcher(getMessage()).lookingAt();
   }
 
   boolean isNoQuorum() {

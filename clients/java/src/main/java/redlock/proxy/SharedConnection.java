@@ -16,7 +16,7 @@ import java.util.function.Supplier;
  */
 final class SharedConnection {
   /** The minimum time between trials. If the whole set is down, every connection is refused. */
-  static final long TRIAL_PAUSE_NANOS = SECONDS.toNanos(1);
+  private static final long TRIAL_PAUSE_NANOS = SECONDS.toNanos(1);
 
   /** Opens a connection, with this timeout. */
   private final LongFunction<Connection> open;

@@ -93,6 +93,22 @@ public final class Term implements AutoCloseable {
   }
 
   /**
+   * Like {@link #holdAtMost}, but the lock lasts for that time even if no further renewal succeeds,
+   * or this process crashes.
+   *
+   * @throws LockLostException if the lock has ended
+   * @throws RedlockException if no proxy has confirmed such a ttl. The new limit still applies
+   */
+  public void holdFor(Duration time) {
+    Time.awaitUninterruptibly(lease.holdFor(Time.nanos(time)), Proxies.TIMEOUT_NANOS);
+    check();
+    if (!lease.coversLimit()) {
+      throw new RedlockException(
+          "cannot extend the lock for " + time + ": it exceeds max_ttl_ms, or no proxy answers");
+    }
+  }
+
+  /**
    * Like {@link #close}, but the lock stays held for {@code delay}. That holds even if this process
    * exits, for up to the proxy's {@code max_ttl_ms}.
    */

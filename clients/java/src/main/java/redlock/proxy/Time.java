@@ -7,6 +7,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicLong;
 
 /** Moments and durations in nanoseconds, in a range in which their sums cannot overflow. */
 final class Time {
@@ -52,5 +53,12 @@ final class Time {
     if (isInterrupted) {
       Thread.currentThread().interrupt();
     }
+  }
+
+  /** Returns true at most once in each interval. */
+  static boolean isDue(AtomicLong nextAt, long intervalNanos) {
+    long now = now();
+    long due = nextAt.get();
+    return now >= due && nextAt.compareAndSet(due, now + intervalNanos);
   }
 }
