@@ -10,7 +10,8 @@ import java.util.List;
 @SuppressWarnings("deprecation") // Lettuce 6 deprecates name(), which every enum has.
 enum Raw implements ProtocolKeyword {
   RLOCK,
-  RUNLOCK;
+  RUNLOCK,
+  RINSPECT;
 
   @Override
   public byte[] getBytes() {

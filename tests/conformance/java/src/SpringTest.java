@@ -12,6 +12,7 @@ import java.lang.ref.WeakReference;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
+import java.util.Map;
 import java.util.Queue;
 import java.util.UUID;
 import java.util.concurrent.Callable;
@@ -56,7 +57,7 @@ final class SpringTest {
   private static final Tasks tasks = context.getBean(Tasks.class);
 
   /** The scheduler comes first, so that Spring by itself would destroy it last. */
-  @EnableSchedulerLock(defaultLockAtMostFor = "1h")
+  @EnableSchedulerLock(defaultLockAtMostFor = "50s")
   static class Application {
     @Bean
     ThreadPoolTaskScheduler scheduler() {
@@ -85,9 +86,12 @@ final class SpringTest {
     /** Chooses the provider by the lock's name. */
     @Bean
     LockProvider provider(RedlockClient locks, LettuceConnectionFactory connections) {
-      var own = new RedlockProvider(locks, "shedlock", Rig.SHORT_TTL);
-      var reference = new RedisLockProvider.Builder(connections).safeUpdate(true).build();
-      return lock -> (lock.getName().startsWith("redis") ? reference : own).lock(lock);
+      Map<String, LockProvider> providers =
+          Map.of(
+              "fixed", new RedlockProvider(locks),
+              "renewing", RedlockProvider.renewing(locks, "shedlock", Rig.SHORT_TTL),
+              "redis", new RedisLockProvider.Builder(connections).safeUpdate(true).build());
+      return lock -> providers.get(lock.getName().split(":")[0]).lock(lock);
     }
 
     @Bean
@@ -124,14 +128,14 @@ final class SpringTest {
     }
   }
 
-  /** What both providers must do. The times exceed the ttl, and the default exceeds its maximum. */
+  /** What all providers must do. The times exceed the ttl of the one that renews. */
   @ResourceLock(value = CPU, mode = READ)
   abstract static class ShedLock {
     private final String name;
     private final Instant began = Instant.now();
 
     ShedLock(String provider) {
-      name = provider + UUID.randomUUID();
+      name = provider + ":" + UUID.randomUUID();
     }
 
     @Test
@@ -171,13 +175,13 @@ final class SpringTest {
 
     @Test
     void extensionsRaiseTheMinimum() throws Exception {
-      assertTrue(tasks.plain(name, () -> extend(3_600, 6)));
+      assertTrue(tasks.plain(name, () -> extend(50, 6)));
       assertFreeAfter(6);
     }
 
     @Test
     void extensionsRemoveTheMinimum() throws Exception {
-      assertTrue(tasks.atLeast(name, () -> extend(3_600, 0)));
+      assertTrue(tasks.atLeast(name, () -> extend(50, 0)));
       assertTrue(rivalRuns());
     }
 
@@ -201,11 +205,22 @@ final class SpringTest {
   }
 
   @Nested
-  final class OwnProvider extends ShedLock {
-    OwnProvider() {
-      super("own");
+  final class FixedProvider extends ShedLock {
+    FixedProvider() {
+      super("fixed");
     }
   }
+
+  @Nested
+  final class RenewingProvider extends ShedLock {
+    RenewingProvider() {
+      super("renewing");
+    }
+  }
+
+  @Nested
+  @ResourceLock(value = CPU, mode = READ)
+  final class Outages extends ShedLockTest {}
 
   @Nested
   final class RedisProvider extends ShedLock {
