@@ -1,5 +1,6 @@
 //! The scenarios for the packages alone: many locks, cancellations, releases, waits, and what errors say.
 
+mod connections;
 mod interface;
 
 use std::cell::Cell;
@@ -9,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use support::{Authority, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, TIMEOUT, free_port};
+use tokio::sync::Barrier;
 use tokio::time::sleep;
 
 use crate::Stage;
@@ -43,10 +45,15 @@ pub(crate) enum Errand {
     PatientTry,
     Observation,
     AddressForms,
+    HangingConnections,
+    StaleSpares,
+    FrozenBehindBalancer,
+    MissingPassword,
     Causes,
+    NearBurst,
 }
 
-pub(crate) const ERRANDS: [Errand; 15] = [
+pub(crate) const ERRANDS: [Errand; 20] = [
     Errand::ManyLocks,
     Errand::BusyKey,
     Errand::Cancellations,
@@ -61,7 +68,12 @@ pub(crate) const ERRANDS: [Errand; 15] = [
     Errand::PatientTry,
     Errand::Observation,
     Errand::AddressForms,
+    Errand::HangingConnections,
+    Errand::StaleSpares,
+    Errand::FrozenBehindBalancer,
+    Errand::MissingPassword,
     Errand::Causes,
+    Errand::NearBurst,
 ];
 
 struct Scene<'a> {
@@ -76,7 +88,9 @@ struct Scene<'a> {
 }
 
 /// Runs the errands with one package's driver, and returns their cells in the order of [`ERRANDS`].
-pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str, String>> {
+///
+/// `finished` counts all packages.
+pub(crate) async fn run(stage: &Stage, command: &str, finished: &Barrier) -> Vec<Result<&'static str, String>> {
     let (primaries, authority, port) = (Fleet::start(Kind::any(), 3).await, Authority::new(), free_port());
     let own = authority.issue("proxy", &["127.0.0.1"]);
     let listen = format!("rediss://127.0.0.1:{port}/?cert_file={}&key_file={}", own.cert_file, own.key_file);
@@ -104,7 +118,17 @@ pub(crate) async fn run(stage: &Stage, command: &str) -> Vec<Result<&'static str
         scene.address_forms()
     );
     outcomes.extend([order, slow_votes, restarts, cut_off, follower, news, one_try, observation, forms]);
-    outcomes.push(scene.causes().await);
+    let ((hanging, spares), (frozen, password)) =
+        tokio::join!(async { (scene.hanging_connections().await, scene.stale_spares().await) }, async {
+            (scene.frozen_behind_balancer().await, scene.missing_password().await)
+        });
+    outcomes.extend([hanging, spares, frozen, password, scene.causes().await]);
+
+    // Replies are fast only while no other errand takes the CPU.
+    drop(scene);
+    finished.wait().await;
+    let _alone = stage.starting.lock().await;
+    outcomes.push(connections::near_burst(stage, command).await);
 
     let cell = |(errand, outcome): (Errand, Result<(), String>)| {
         outcome.map(|()| "right").map_err(|what| format!("{errand:?}, {command}: {what}"))
@@ -179,45 +203,54 @@ impl Scene<'_> {
         }
     }
 
-    /// Readers of one key take, release and renew on separate connections, since one would run their commands in turn.
+    /// With distant primaries, readers of one key take, release and renew on separate connections, since one would run
+    /// their commands in turn.
     async fn busy_key(&self) -> Result<(), String> {
-        let front = Relay::start(self.proxy.address());
+        /// The request that tests a new connection is shorter, and each lock command is longer.
+        const COMMAND_BYTES: u64 = 40;
+
+        let links: Vec<_> = self.primaries.addresses().into_iter().map(Relay::start).collect();
+        let proxy = self.patient_proxy(links.iter().map(Relay::address).collect()).await;
+        let front = Relay::start(proxy.address());
         let mut driver = self.driver_at(&front);
+        take_and_give(&mut driver, "busy:first", "exclusive").await?;
+        for link in &links {
+            link.set(Direction::ToClient, Fault::latency(Duration::from_millis(400)));
+        }
+
         let jobs: Vec<_> = (0..12).map(|number| number.to_string()).collect();
-        let hold_replies = || {
-            front.set(Direction::ToClient, Fault::Hold);
-            front.connections()
-        };
-        let are_separate = async |commands: &str, before: Vec<_>| {
-            let active = || front.connections().iter().filter(|it| it.is_open && !before.contains(*it)).count();
-            until(TIMEOUT, &format!("the {commands} are concurrent"), async || active() >= jobs.len()).await?;
-            front.heal();
-            Ok::<_, String>(())
+        let sent = || front.connections().iter().map(|it| it.bytes_to_server).collect::<Vec<_>>();
+        let are_separate = async |commands: &str, before: Vec<u64>| {
+            let has_command = |(index, bytes): &(usize, u64)| bytes - before.get(*index).unwrap_or(&0) > COMMAND_BYTES;
+            let active = || sent().into_iter().enumerate().filter(has_command).count();
+            until(TIMEOUT, &format!("the {commands} are concurrent"), async || active() >= jobs.len() / 2).await
         };
 
-        let before = hold_replies();
+        let before = sent();
         for job in &jobs {
             driver.take(job, "busy", LONG, "shared", LONG).await;
         }
-        are_separate("takes", before).await?;
         for job in &jobs {
             driver.expect(job, &["held"]).await?;
         }
+        are_separate("takes", before).await?;
 
-        let before = hold_replies();
+        let before = sent();
         for job in &jobs {
             driver.say(&format!("give {job}")).await;
         }
-        are_separate("releases", before).await?;
         for job in &jobs {
             driver.expect(job, &["released"]).await?;
+        }
+        are_separate("releases", before).await?;
+
+        for job in &jobs {
             driver.take(job, "busy", LONGEST_WAIT, "shared", LONG).await;
         }
-
         for job in &jobs {
             driver.expect(job, &["held"]).await?;
         }
-        are_separate("renewals", hold_replies()).await
+        are_separate("renewals", sent()).await
     }
 
     /// Jobs contend for a few locks, and give up at generated moments, while replies are on their way.

@@ -85,8 +85,10 @@ async fn main() -> ExitCode {
 
 /// Returns a row for each errand, with a cell for each holder.
 async fn run_errands(stage: &Stage) -> Vec<Vec<Result<&'static str, String>>> {
-    let column = async |holder: &&Holder| match DRIVERS.iter().find(|(name, _)| *name == holder.name) {
-        Some((_, command)) => Box::pin(errand::run(stage, command)).await,
+    let driver = |holder: &Holder| DRIVERS.iter().find(|(name, _)| *name == holder.name);
+    let finished = Barrier::new(stage.holders.iter().filter_map(|holder| driver(holder)).count());
+    let column = async |holder: &&Holder| match driver(holder) {
+        Some((_, command)) => Box::pin(errand::run(stage, command, &finished)).await,
         None => vec![Ok("-"); ERRANDS.len()],
     };
     let columns = join_all(stage.holders.iter().map(column)).await;
