@@ -49,6 +49,9 @@ final class Acquisition {
 
   private String owner;
   private String orphan;
+  /** The latest attempt to free an orphan. */
+  private CompletableFuture<Void> freeing = CompletableFuture.completedFuture(null);
+
   private int proxy;
   private boolean isWaiting;
   private long maxWaitNanos;
@@ -83,7 +86,7 @@ final class Acquisition {
       throw described;
     } finally {
       if (orphan != null) {
-        cleanup.freeOrphanLater(request, orphan);
+        cleanup.freeOrphanLater(request, orphan, freeing);
       }
     }
   }
@@ -113,7 +116,8 @@ final class Acquisition {
 
   private void freeOrphan() throws InterruptedException, RequestException {
     if (orphan != null) {
-      await(cleanup.freeOrphan(proxy, request, orphan, replyTimeoutNanos(0)));
+      freeing = cleanup.freeOrphan(proxy, request, orphan, replyTimeoutNanos(0));
+      await(freeing);
       orphan = null;
     }
   }

@@ -70,11 +70,18 @@ final class Cleanup {
         .thenCompose(onTakeOver);
   }
 
-  void freeOrphanLater(LockRequest request, String orphan) {
+  /**
+   * Frees the orphan once the abandoned attempt {@code previous} has ended. That could otherwise
+   * take the lock over again, and is not retried if its release fails.
+   */
+  void freeOrphanLater(LockRequest request, String orphan, CompletableFuture<Void> previous) {
     long expiry = Time.now() + request.ttlNanos;
     IntFunction<CompletableFuture<Void>> attempt =
         proxy -> freeOrphan(proxy, request, orphan, Proxies.TIMEOUT_NANOS);
-    CompletableFuture<Void> pause = proxies.resources.delay(CLOSE_DELAY_NANOS);
+    CompletableFuture<Void> pause =
+        previous
+            .exceptionally(ignored -> null)
+            .thenCompose(ignored -> proxies.resources.delay(CLOSE_DELAY_NANOS));
     track(() -> pause.thenCompose(ignored -> proxies.retry(expiry, attempt)));
   }
 
