@@ -132,7 +132,7 @@ interop: linux setup ## clients, Redlock libraries and examples in their languag
 conformance: linux setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (9 min)
 	@scripts/tools interop
 	$(CARGO) build --locked --bin redlock-proxy --example holder --example driver
-	former=$$(scripts/former) && $(test_environment) REDLOCK_FORMER=$$former $(CARGO) run --locked --package interop --bin conformance -- $(ONLY)
+	$(test_environment) $(CARGO) run --locked --package interop --bin conformance -- $(ONLY)
 
 .PHONY: outage
 outage: setup ## job queues during Redis outages, directly and through the proxy; ONLY="sidekiq killed" selects some; SHARING=1 (3 min)

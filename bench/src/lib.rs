@@ -23,6 +23,7 @@ pub mod front;
 pub mod instructions;
 pub mod others;
 pub mod peers;
+pub mod packages;
 pub mod etcd;
 pub mod trace;
 pub mod cases;

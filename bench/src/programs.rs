@@ -18,16 +18,27 @@ pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(9 * 60);
 
 /// Builds a program of this workspace for release, as it is shipped, and returns its path.
 pub fn release_build(package: &str, program: &str) -> PathBuf {
+    build(&["--package", package, "--bin", program]).join(program)
+}
+
+/// Likewise, for an example of the Rust package.
+pub fn release_example(example: &str) -> PathBuf {
+    build(&["--package", "redlock-proxy-client", "--example", example]).join("examples").join(example)
+}
+
+/// Returns the folder of the results.
+fn build(selection: &[&str]) -> PathBuf {
     let own = env::current_exe().expect("a running program has a file");
     let target = own.ancestors().nth(2).expect("cargo put it into target/<profile>");
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+
     let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--locked", "--release", "--package", package, "--bin", program]);
+    build.args(["build", "--quiet", "--locked", "--release"]).args(selection);
     build.arg("--manifest-path").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml"));
     build.arg("--target-dir").arg(target);
     let status = build.status().unwrap_or_else(|error| panic!("cannot run cargo: {error}"));
-    assert!(status.success(), "{program} cannot be built");
-    target.join("release").join(program)
+    assert!(status.success(), "{selection:?} cannot be built");
+    target.join("release")
 }
 
 /// Runs a program with this input, and returns its output. Panics if it fails or hangs.

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use support::{ByteClient, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, free_port, shared};
+use support::{ByteClient, Kind, Proxy, ProxyOptions, Value, free_port, shared};
 
 use crate::common::{PROXY, ended, patient};
 

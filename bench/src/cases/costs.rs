@@ -9,6 +9,7 @@ use support::resp::encode_command;
 use super::{Plan, primaries};
 use crate::load::Pace;
 use crate::numbers::grouped;
+use crate::packages::{DRIVERS, Packages};
 use crate::results::{Section, markdown};
 use crate::series::{Processor, Run, Series};
 use crate::stand::{Parts, Stand};
@@ -36,6 +37,8 @@ enum Task {
     Protocol(usize, String),
     /// The command line, with these arguments.
     Cli(&'static str),
+    /// The command of a package's driver, and what it is told.
+    Package(&'static str, &'static str),
 }
 
 /// Measures each task beside plain locks, and reports its CPU time as a multiple of theirs.
@@ -43,14 +46,18 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
     let mut parts = parts.clone();
     parts.settings.push(("max_ttl_ms".to_owned(), HELD_TTL_MS.to_owned()));
 
+    let packages = Packages::install();
     let mut title = String::new();
     let [usual, large] = [USUAL, LARGE].map(|size| {
         let stand = Stand::start(&parts);
         title = format!("Costs, {}", primaries(&stand));
         stand.wait(hold(&stand, size.held));
 
+        let own = tasks(size).into_iter().map(|(name, task)| (name.to_owned(), task));
         let entrant = |(name, task)| (Series::new("costs", name, CLIENTS).against(PLAIN, CLIENTS), task);
-        plan.take_turns(tasks(size).into_iter().map(entrant).collect(), |task| run(task, &stand, &parts, plan))
+        plan.take_turns(own.chain(package_tasks()).map(entrant).collect(), |task| {
+            run(task, &stand, &parts, &packages, plan)
+        })
     });
 
     let headings = ["task", "a second", "proxy", "primaries", "large: a second", "proxy", "primaries"];
@@ -94,6 +101,17 @@ fn tasks(Size { permits, keys, .. }: Size) -> Vec<(&'static str, Task)> {
     ]
 }
 
+fn package_tasks() -> impl Iterator<Item = (String, Task)> {
+    const ORDERS: [(&str, &str); 3] = [
+        ("a lock", "take JOB job:% 30000 exclusive 10000"),
+        ("a permit", "take JOB job:% 30000 permits 10000"),
+        ("`leader`, vacant", "leader JOB job:%"),
+    ];
+    DRIVERS.into_iter().flat_map(|(package, driver)| {
+        ORDERS.map(|(name, order)| (format!("{package}: {name}"), Task::Package(driver, order)))
+    })
+}
+
 async fn hold(stand: &Stand, count: usize) {
     const PIPELINE: usize = 100;
 
@@ -106,7 +124,7 @@ async fn hold(stand: &Stand, count: usize) {
     }
 }
 
-fn run(task: &Task, stand: &Stand, parts: &Parts, plan: &Plan) -> Run {
+fn run(task: &Task, stand: &Stand, parts: &Parts, packages: &Packages, plan: &Plan) -> Run {
     match task {
         Task::Protocol(clients, commands) => {
             let mut steps = Steps::new(*clients, commands);
@@ -119,18 +137,30 @@ fn run(task: &Task, stand: &Stand, parts: &Parts, plan: &Plan) -> Run {
             let mut command = Command::new(&parts.proxy);
             let mut words = arguments.split(' ');
             command.args(words.next()).args(["--via", &stand.proxy.address()]).args(words);
-            repeat(command.stdout(Stdio::null()), stand, plan.span)
+            timed(stand, || repeat(command.stdout(Stdio::null()), plan.span))
+        }
+        Task::Package(driver, order) => {
+            let mut driver = packages.start(driver, &stand.proxy.address());
+            driver.repeat(order, CLIENTS, plan.span / 2);
+            timed(stand, || driver.repeat(order, CLIENTS, plan.span))
         }
     }
 }
 
-fn repeat(command: &mut Command, stand: &Stand, span: Duration) -> Run {
-    let (before, began) = (stand.used(), Instant::now());
-    let mut count = 0.0;
+fn repeat(command: &mut Command, span: Duration) -> usize {
+    let began = Instant::now();
+    let mut count = 0;
     while began.elapsed() < span {
         assert!(command.status().expect("it starts").success(), "{command:?} has failed");
-        count += 1.0;
+        count += 1;
     }
+    count
+}
+
+/// Measures `work`, which returns the number of its operations.
+fn timed(stand: &Stand, work: impl FnOnce() -> usize) -> Run {
+    let (before, began) = (stand.used(), Instant::now());
+    let count = work() as f64;
 
     let after = stand.used();
     let each = |time: Duration| time.as_secs_f64() * 1e6 / count;

@@ -192,7 +192,11 @@ class Acquisition:
     async def _send(self, owner: str, wait: float) -> Grant | None:
         proxies, index, sent = self._proxies, self._first + self._failures, now()
         options = ("WAIT", round(wait * 1000)) if wait else ()
-        words = self._request.command("LOCK", self._request.ttl_ms, "OWNER", owner, *options, *self._request.mode)
+        mode = self._request.mode
+        # Only an orphan may hold a permit already, so other requests spare the proxy the search.
+        if "PERMITS" in mode and owner != self._orphan:
+            mode = (*mode, "NEW")
+        words = self._request.command("LOCK", self._request.ttl_ms, "OWNER", owner, *options, *mode)
         limit = wait + TIMEOUT * (proxies.backoff(self._failures) if self._request.wait > 0 else 1)
         # Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
         if wait or self._has_tried_all():

@@ -192,7 +192,10 @@ impl Proxy {
         match command {
             Command::Lock { wait: Duration::ZERO, .. } => self.send_in(&self.taking, command, encode, timeout).await,
             // Boxing the rare path keeps the task of every lock small.
-            Command::Lock { lock, owner, wait } => Box::pin(self.wait_for(lock, owner, wait, timeout)).await,
+            Command::Lock { lock, owner, is_new, wait } => {
+                let command = move |wait| Command::Lock { lock, owner, is_new, wait };
+                Box::pin(self.wait_for(command, wait, timeout)).await
+            }
             Command::Extend { .. } if call.awaits_late_votes => {
                 self.send_in(&self.retrying, command, encode, timeout).await
             }
@@ -235,20 +238,19 @@ impl Proxy {
     }
 
     /// Waits on a connection of its own. Cancelling the request closes that, and so leaves the queue.
-    async fn wait_for(
+    async fn wait_for<'a>(
         &self,
-        lock: &Lock,
-        owner: &str,
+        command: impl Fn(Duration) -> Command<'a>,
         wait: Duration,
         timeout: Duration,
     ) -> Result<Value, RequestError> {
         if let Some(connection) = self.spares.for_wait(timeout).await? {
-            return self.spares.send_on(connection, || Command::Lock { lock, owner, wait }.encode(), timeout).await;
+            return self.spares.send_on(connection, || command(wait).encode(), timeout).await;
         }
 
         self.log(RETRIED, &"too few file descriptors are left to wait in the queue: raise `ulimit -n`");
         tokio::time::sleep(wait.min(POLL_INTERVAL)).await;
-        let poll = Command::Lock { lock, owner, wait: Duration::ZERO };
+        let poll = command(Duration::ZERO);
         self.send_in(&self.taking, poll, || poll.encode(), timeout).await
     }
 

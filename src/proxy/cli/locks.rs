@@ -36,7 +36,7 @@ pub(super) fn list(args: &LocksArgs) -> Exit {
     let is_unselected = args.via.is_empty() && args.config.is_none();
     match args.key.as_deref().map(|key| (key, key.to_str())) {
         Some((_, Some(word))) if is_unselected && is_address(word) => {
-            selected.via = word.split(',').map(str::to_owned).collect()
+            selected.via = word.split(',').map(str::to_owned).collect();
         }
         Some((key, _)) => pattern = escaped(name(key)),
         None => {}

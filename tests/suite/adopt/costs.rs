@@ -7,23 +7,22 @@ use crate::common::start;
 
 #[tokio::test]
 async fn a_release_writes_its_tombstone_once() {
-    const PAIRS: u64 = 100;
-    // Only Redis counts the commands inside a script.
+    // Only Redis shows the commands inside a script.
     let fleet = Fleet::start(Kind::Redis, 2).await;
     let proxy = start(adopting([fleet[0].address()], &fleet[1])).await;
-    let calls = async || fleet[0].calls("pexpire").await;
-    let pair = async || {
-        assert_eq!(take(&proxy, "lock:job", "me").await, Value::ok());
-        assert_eq!(release(&proxy, "lock:job", "me").await, Value::Integer(1));
-    };
+    let mut monitor = fleet[0].connect().await;
+    assert_eq!(monitor.call(&["MONITOR"]).await, Value::ok());
 
-    pair().await;
-    let before = calls().await;
-    for _ in 0..PAIRS {
-        pair().await;
+    assert_eq!(take(&proxy, "lock:job", "me").await, Value::ok());
+    assert_eq!(release(&proxy, "lock:job", "me").await, Value::Integer(1));
+
+    let mut writes = 0;
+    loop {
+        let line = monitor.read_reply().await.text();
+        if line.contains(r#""del" "lock:job""#) {
+            break;
+        }
+        writes += usize::from(line.contains(r#""set" "redlock-proxy:repair:"#));
     }
-
-    // A second write begins with an expiry. The margin is for the proxy's own records, which it renews meanwhile.
-    let expiries = calls().await - before;
-    assert!(expiries < PAIRS, "{expiries} expiries");
+    assert_eq!(writes, 1);
 }

@@ -155,7 +155,9 @@ async fn no_element_is_lost_while_blocked_clients_are_closed() {
             producer.call(&["RPUSH", "jobs", "job"]).await;
         }
 
-        let replies: Vec<Value> = workers.join_all().await.into_iter().flatten().collect();
+        // If the upstream goes on to run the second request, the client gets both replies.
+        let mut replies: Vec<Value> = workers.join_all().await.into_iter().flatten().collect();
+        replies.retain(|reply| !(reply.is_error() && reply.text().starts_with("UNBLOCKED")));
         assert!(replies.iter().all(|reply| matches!(reply, Value::Array(_))), "{kind}: {replies:?}");
         let left = usize::try_from(producer.call(&["LLEN", "jobs"]).await.integer()).expect("a length");
         assert_eq!(left + replies.len(), WORKERS, "{kind}");

@@ -181,7 +181,7 @@ impl<'a, T: Transport> Acquisition<'a, T> {
     /// Takes back the lock that the orphan may have, and releases it.
     async fn free_orphan(&mut self, timeout: Duration) -> Result<(), RequestError> {
         let Some(owner) = &self.orphan else { return Ok(()) };
-        let take_over = Command::Lock { lock: self.lock, owner, wait: Duration::ZERO };
+        let take_over = Command::Lock { lock: self.lock, owner, is_new: false, wait: Duration::ZERO };
 
         while let Some(grant) = Grant::parse(&self.session.send(take_over, timeout).await?, Moment::now()) {
             // A release fails if the late request has taken the lock over once more.

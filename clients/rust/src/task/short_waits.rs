@@ -77,7 +77,7 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
             let lock = self.lock.clone();
             let owner = owner.to_owned();
             let timeout = reply_timeout(self.lock, session.proxies, wait);
-            async move { session.send(Command::Lock { lock: &lock, owner: &owner, wait }, timeout).await }
+            async move { session.send(Command::Lock { lock: &lock, owner: &owner, is_new: true, wait }, timeout).await }
         });
 
         // Dropping a wait closes its connection, and the orphan then frees any grant.

@@ -173,7 +173,7 @@ impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
 
     async fn send(&mut self, client: &mut LockClient, owner: &str, wait: Duration) -> Result<Value, RequestError> {
         let sent_at = now();
-        let command = Command::Lock { lock: self.lock, owner, wait }.words();
+        let command = Command::Lock { lock: self.lock, owner, is_new: false, wait }.words();
         let (proxy, connection) = current(client);
         let time_limit = wait + self.reply_time();
         let watch = async {

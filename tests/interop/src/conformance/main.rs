@@ -52,12 +52,7 @@ async fn main() -> ExitCode {
         shell(&stage, r#""$HERE/prepare" ."#).status().await.expect("it starts").success(),
         "the set-up has failed"
     );
-    let packages = async {
-        test_packages(&stage, &stage.built.join("redlock-proxy")).await;
-        if let Some(former) = std::env::var_os("REDLOCK_FORMER") {
-            test_packages(&stage, former.as_ref()).await;
-        }
-    };
+    let packages = test_packages(&stage);
     // For 660 waiters, an unoptimized proxy needs a tenth of a core, which the other scenarios' processes do not leave.
     let [crowded @ Scenario::ManyWaiters, others @ ..] = SCENARIOS else { unreachable!("it is the first") };
     let (first, ()) = tokio::join!(Box::pin(crowded.run(&stage)), packages);
@@ -96,7 +91,8 @@ async fn run_errands(stage: &Stage) -> Vec<Vec<Result<&'static str, String>>> {
 }
 
 /// Runs the packages' own tests against this build of the proxy.
-async fn test_packages(stage: &Stage, program: &Path) {
+async fn test_packages(stage: &Stage) {
+    let program = &stage.built.join("redlock-proxy");
     let commands = [r#""$HERE/.venv/bin/python" -m unittest test_client"#, "node --test test.mjs", "./test-go"];
     run_beside(stage, program, &commands).await;
 }

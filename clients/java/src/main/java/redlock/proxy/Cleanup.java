@@ -66,7 +66,7 @@ final class Cleanup {
 
     var claim = new Claim(request.keys, orphan);
     return proxies
-        .send(proxy, Lane.TAKING, claim, () -> Command.lock(request, orphan, 0), timeoutNanos)
+        .send(proxy, Lane.TAKING, claim, () -> Command.takeOver(request, orphan), timeoutNanos)
         .thenCompose(onTakeOver);
   }
 

@@ -28,13 +28,23 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
     }
   }
 
+  /** Requests the lock for an owner that holds nothing. */
   static Command lock(LockRequest request, String owner, long waitNanos) {
-    Command command = on(request, Verb.RLOCK, Verb.RMLOCK);
-    command.arguments.add(NANOSECONDS.toMillis(request.firstTtlNanos()));
-    command.arguments.add("OWNER").addValue(owner).addValues(request.mode);
+    Command command = takeOver(request, owner);
+    if (request.mode.contains("PERMITS")) {
+      // It spares the proxy the search for this owner's permit.
+      command.arguments.add("NEW");
+    }
     if (waitNanos > 0) {
       command.arguments.add("WAIT").add(Math.max(1, NANOSECONDS.toMillis(waitNanos)));
     }
+    return command;
+  }
+
+  static Command takeOver(LockRequest request, String owner) {
+    Command command = on(request, Verb.RLOCK, Verb.RMLOCK);
+    command.arguments.add(NANOSECONDS.toMillis(request.firstTtlNanos()));
+    command.arguments.add("OWNER").addValue(owner).addValues(request.mode);
     return command;
   }
 
@@ -53,7 +63,8 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
   }
 
   static Command inspect(String key) {
-    return new Command(Verb.RINSPECT, new CommandArgs<>(StringCodec.UTF8).addKey(key));
+    return new Command(
+        Verb.RINSPECT, new CommandArgs<>(StringCodec.UTF8).addKey(key).add("NOPERMITS"));
   }
 
   /** The proxy answers this itself, for any user that has logged in. */
