@@ -1,4 +1,19 @@
 //! `RLOCKS ADOPTION [pattern [action]]`: what `redlock-proxy adopt` needs to know and to change.
+//!
+//! The reply is a map:
+//!
+//! * `relayed` has a map for each of up to 512 suggested patterns: `pattern`, `example`, the `count` of commands, the
+//!   longest `ttl`, `databases`, `library`, `adoptable` (`yes`, `no` or `unknown`), `reason`, and `unseen` (1 if a
+//!   script's text is missing). Above about ten commands a second, the proxy only samples them. Names over 128 bytes
+//!   are missed.
+//! * `incomplete` is 1 if patterns did not fit.
+//! * `max_ttl` is the `max_ttl_ms` in force.
+//! * `proxies`, with a pattern, has each proxy's `name`, `same_upstream` (1, 0, or null if unknown), and the `setting`
+//!   in which it has the pattern, or null. Where the pattern is pending, it also has `switched` (1, 0, or null without
+//!   an answer), the causes of its `refusals`, and the `failure` that keeps the proxy from granting, or null.
+//!
+//! The action `SWITCH` sets the switch without any check, and `CLEAR` clears it. `SCRIPTS` has the proxies ask their
+//! clients for unseen scripts. On the upstream, the client's user must be allowed to delete the pattern's keys.
 
 use bytes::Bytes;
 use redlock_adopt::{Cause, Refusals, Surveyed, Verdict};

@@ -21,11 +21,50 @@ fn names(page: &Page, word: &str) -> bool {
     page.text.contains(&format!("`{word}`"))
 }
 
-/// Generates the table of configuration keys in docs/configuration.md from their definitions in the source (`KEYS`).
-fn keys() -> String {
-    let mut table = "| key | default | values | description |\n|---|---|---|---|\n".to_owned();
+/// The keys in the first table of docs/configuration.md.
+const COMMON_KEYS: &[&str] = &[
+    "listen",
+    "primaries",
+    "cluster",
+    "upstream",
+    "adopt",
+    "adopt_pending",
+    "set_name",
+    "key_prefix",
+    "max_ttl_ms",
+    "max_wait_ms",
+    "node_timeout_ms",
+    "trust_disk",
+    "worker_threads",
+    "users",
+    "auth.password",
+    "auth.password_file",
+    "limits.connections",
+    "admin.listen",
+    "metrics.lock_patterns",
+    "log.level",
+    "log.format",
+    "log.history",
+];
+
+/// The keys in its last table, whose other values are unsafe. All remaining keys are listed as rarely needed.
+const RISKY_KEYS: &[&str] =
+    &["adopt_shadows", "quarantine", "evictions", "new_set", "auth.allow_anonymous", "session.release_on_close"];
+
+fn is_common(path: &str) -> bool {
+    COMMON_KEYS.contains(&path)
+}
+
+fn is_risky(path: &str) -> bool {
+    RISKY_KEYS.contains(&path)
+}
+
+/// Generates a table of the configuration keys that `is_listed` accepts, from their definitions in the source (`KEYS`).
+/// `title` heads the first column, and tells the page's tables apart.
+fn keys(title: &str, is_listed: impl Fn(&str) -> bool) -> String {
+    let mut table = format!("| {title} | default | values | description |\n|---|---|---|---|\n");
     let cell = |text: &str| text.replace('|', "\\|");
-    for key in KEYS {
+    for key in KEYS.iter().filter(|key| is_listed(key.path)) {
         let default = key.default().map_or("required".to_owned(), |default| format!("`{default}`"));
         // These units are in the key's name.
         let range = key.range();
@@ -56,7 +95,14 @@ fn expect_table(path: &str, table: &str) {
 
 #[test]
 fn table_of_keys_matches_the_code() {
-    expect_table("docs/configuration.md", &keys());
+    for path in COMMON_KEYS.iter().chain(RISKY_KEYS) {
+        assert!(KEYS.iter().any(|key| key.path == *path), "{path} is not a key");
+    }
+
+    let page = "docs/configuration.md";
+    expect_table(page, &keys("key", is_common));
+    expect_table(page, &keys("rare key", |path| !is_common(path) && !is_risky(path)));
+    expect_table(page, &keys("risky key", is_risky));
 }
 
 /// Returns the first sentence of a module's documentation.
