@@ -1,4 +1,12 @@
 //! Runs the code of a lock that lives on the upstream, inside a script that first makes sure that the key is no shadow.
+//!
+//! That differs from running the code directly in these ways:
+//!
+//! - A script's flags apply, except Dragonfly's `disable-atomicity`, and those of `#!lua` beside other commands of a
+//!   transaction.
+//! - A script that catches an error with `pcall` sees the line numbers of the enclosing script.
+//! - After `WATCH`, `EXEC` compares the value and the expiry, and so misses a lock that has both begun and ended.
+//! - Lua rounds the reply of `HINCRBY` beyond 2^53.
 
 use std::collections::BTreeSet;
 

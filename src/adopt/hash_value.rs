@@ -8,6 +8,20 @@
 //! ```
 //!
 //! (without the spaces). A *latch* records the result of one unlock, so that a client can resend it.
+//!
+//! Redisson, from 3.24, keeps that result in a key of its own, which the upstream could lose. In the record it ends
+//! with the lock, so a resent last unlock throws `IllegalMonitorStateException`.
+//!
+//! Redisson resends a call after `TRYAGAIN`, so a change of the count gets that error only where a resend is harmless:
+//!
+//! | call | it had no effect | its effect is unknown |
+//! |---|---|---|
+//! | unlock with a latch | `TRYAGAIN` | `TRYAGAIN` |
+//! | entry by `EVALSHA`; a deletion, such as `forceUnlock` | `TRYAGAIN` | `NOQUORUM` |
+//! | any other script with `HINCRBY` | `NOQUORUM` | `NOQUORUM` |
+//!
+//! The last row is for older versions such as 3.17, which answer one `TRYAGAIN` with three resends. No change of the
+//! count starts later than 2 s after its request arrived, because Redisson gives up after 3 s.
 
 use std::fmt::Write;
 

@@ -3,7 +3,7 @@
 //! The inputs are observations of a primary: its marker, the membership record stored next to it, its clock, and
 //! whether it is reachable. The outputs are whether it [votes](Membership::votes) (or why not), [what to
 //! write](Membership::task) on it, and the [quorum](Membership::quorum). Every write is a compare-and-set, so one of
-//! several competing proxies wins and the others read its result. Proxies persist nothing. docs/safety.md describes
+//! several competing proxies wins and the others read its result. Proxies persist nothing. docs/design.md describes
 //! the failure that each rule prevents.
 //!
 //! `standing` has the states of a member, and their transitions.
@@ -34,6 +34,16 @@
 //!
 //! A member keeps the name under which the first proxy knew it, and its copy of the record shows that name. So a proxy
 //! that reaches it through a tunnel can identify it, and restore the name after a data loss.
+//!
+//! A stored name is trusted only while the marker has the server's current run ID. A new server that was loaded from a
+//! member's snapshot has that name too, and both would vote.
+//!
+//! # How a set begins
+//!
+//! When all configured primaries are reachable and none has a marker, they become a new set. It needs all of them, or
+//! proxies configured with {a, b, c} and {a, d, e} would each start a set while a is unreachable. The record is written
+//! first to the primary with the lowest run ID, so that all proxies start with the same one. A new set is quarantined,
+//! because uptime does not tell it from one that was flushed.
 
 mod change;
 mod clock_doubts;

@@ -24,11 +24,30 @@
 //! | `flags` | stores facts about a pattern that end by themselves |
 //! | `key_queue` | serializes this proxy's proposals for one key |
 //!
-//! docs/protocol.md, "Adopted locks", has the histories that rule out simpler designs.
-//!
 //! Each grant is a Paxos register, with the ballots in its record. An internal lock around each change would also
 //! serialize them, but a proxy that dies while holding it leaves a partial write that the next one cannot order without
 //! ballots.
+//!
+//! # Round trips
+//!
+//! An acquisition and a read take one round trip each. A reply may show only a state that a quorum has accepted, so the
+//! first read after an acquisition also confirms it with a proposal. A renewal takes three: the read, the promises and
+//! the accept. So does a release, or four if a primary lacks the record. The proxy that last wrote the record saves the
+//! read. If every primary has granted a string, the granting proxy releases it in one round trip.
+//!
+//! Under contention, a command is retried for two seconds, or four times `node_timeout_ms` if that is longer. The reply
+//! is then `TRYAGAIN`, or a refusal for an acquisition that has lost to a holder. After 2^28 renewals the ballots run
+//! out, and the reply is `TRYAGAIN` until the lock expires.
+//!
+//! An overwrite of the value is a proposal on the same grant. As a new grant, it could stop halfway and leave neither
+//! on a quorum, while the first client still relies on its lock.
+//!
+//! # Other locks on an adopted key
+//!
+//! While an `RLOCK` holds the key, `GET` returns a digest of its token, `SET … XX` returns null, and other overwrites
+//! are rejected. To hash commands, the key is a hash without the caller's field. `WATCH` misses an `RLOCK` that both
+//! begins and ends before `EXEC`. A `SHARED` lock or a value of another type appears as an existing key that can be
+//! neither renewed nor deleted. For a shared lock, `GET` returns `WRONGTYPE`.
 
 mod age;
 mod doubt;

@@ -2,6 +2,26 @@
 //!
 //! Proxies may differ in `node_timeout_ms`, so no proof rests on it. Each bound has two sides, which meet at
 //! [`PROMPT`](SafetyBounds::PROMPT): a proxy takes at most that long, and allows the others at least that long.
+//!
+//! That time is 500 ms. A proxy's *allowance* for the others' delays is 500 ms, or its own `node_timeout_ms` if that is
+//! longer. A release that takes longer adds a round that blocks repairs.
+//!
+//! The argument needs these inequalities, where drift(t) is t × `clock_drift_factor`:
+//!
+//! 1. Validity + elapsed time + drift(ttl) + 2 ms ≤ ttl (`Validity::at`).
+//! 2. An adopted record's validity at the reply ≥ the requested ttl (`Drift::life_for`).
+//! 3. The quarantine ≥ t + drift(t), where t is `max_ttl_ms` + the time for an adopted lock's reply (under 500 ms),
+//!    and 5 s more with Sentinel or host names (`Membership::quarantine`).
+//! 4. The time from a loss to its grace period ≥ the longest round (5 s) + drift(5 s) (`SafetyBounds::grace_delay`).
+//! 5. A copy's ttl ≥ min(t + drift(t), quarantine), where t is the longest time left on a source (`refill::agreed`).
+//! 6. A grant's delay, and a resuming member's wait, ≥ the clock's gain (`Membership::grant_delay`, `Attempt::resume`).
+//! 7. A repair's wait ≥ twice the longest release that leaves no tombstone (`SafetyBounds::remote_release`).
+//! 8. The wait after a change of the members ≥ `members_memory_ms` + its drift (`SafetyBounds::outlast`).
+//! 9. A tombstone's ttl ≥ the longest time left on a record of its grant + drift + a slow write's margin (10 s) + the
+//!    longest round (`Coordinator::tombstone_ttl`).
+//! 10. A stray's guard + drift < the shortest wait before a refill, 500 ms (`RepairStep::condemn`).
+//!
+//! Only canaries check 6 and 9. Unit tests assert the others.
 
 use core::time::Duration;
 

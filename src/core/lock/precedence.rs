@@ -2,6 +2,15 @@
 //!
 //! A command has one time of arrival, and ends only a grant that is older than that. A record does not show its age, so
 //! a primary must show it just after the arrival, or the proxy that wrote it is asked.
+//!
+//! A command may wait for a quorum, behind its connection's other commands, or in a frozen proxy. It arrives when the
+//! proxy reads its bytes, and a transaction with its `EXEC`. Just after a stall of the proxy, it may have arrived at
+//! the stall's start. Only a renewal or a re-entry that compares the value may change a later grant.
+//!
+//! The writer cannot answer if it has restarted, or no longer remembers the record. The reply is then `TRYAGAIN`, and
+//! the lock expires. But the command runs if a primary has shown the grant within 500 ms of the arrival (or
+//! `node_timeout_ms`). It also runs if it compares the value, its client is connected, no other grant is known to
+//! match, and the last renewal is not known to be newer.
 
 use alloc::vec::Vec;
 use core::time::Duration;

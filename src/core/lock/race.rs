@@ -6,6 +6,15 @@
 //! have outlived any attempt.
 //!
 //! These rules decide when attempts are made. Exclusion does not depend on them.
+//!
+//! With R the round trip to the slowest member that answers in time, the favourite retries after R/4. The others retry
+//! after 3 R to 7 R, and that spread doubles with each split, up to 32 R. A record is lasting after 500 ms + R: it is a
+//! leftover, or its holder's other members are unreachable. If lasting records and silent members block every quorum,
+//! the reply is null. A request that is undecided after 5 s gets `NOQUORUM contended`.
+//!
+//! The token of an `RMLOCK` on a quorum proves nothing while that attempt can fail on another key. It counts as a
+//! holder if the request finds it on all of its keys, if its proxy confirms the grant, if it is lasting, or if it is
+//! the eighth such token in a row or is found 1.5 s after the first.
 
 use alloc::vec::Vec;
 use core::time::Duration;

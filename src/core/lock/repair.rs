@@ -18,6 +18,14 @@
 //! it: a race's winner, one of whose granters has failed. It fills only the empty keys of sound members.
 //!
 //! The tests search all interleavings, and show that each step is needed.
+//!
+//! The lock's own `SET` and a refill's copy are not guarded. If the network delays that `SET` past the release, a
+//! repair can keep the key taken until the records expire. That gives it no second holder.
+//!
+//! A repair replaces a blocker only with a record that a quorum of sound members has. A blocker for different holders
+//! is written only after the longest round, so any validity that it protects has begun. That quorum includes one of the
+//! validity's granters, so the record is the holder's own. A member in its grace period does not count, since its
+//! record may be older.
 
 use alloc::vec::Vec;
 use core::time::Duration;

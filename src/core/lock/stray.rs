@@ -10,6 +10,19 @@
 //! 4. *Delete* it, if the guard is still there, and the record has still not been prolonged.
 //!
 //! The tests search all interleavings of the last three steps, and show that each is needed.
+//!
+//! Every validity has a granter in the barred quorum. If that member voted before its tombstone, it would have had the
+//! token for as long as the validity lasts. To vote afterwards, it must get the token first. A repair or a rescue is
+//! refused. A refill comes after the delete, so the renewal's round either lacks the stray's vote, or is voided by that
+//! member's loss. Only the lock's own `SET` is not refused, which `docs/limits.md` lists as a limit.
+//!
+//! Simpler designs fail:
+//!
+//! - A record that outlasts its lock cannot be shortened, since a renewal may rely on it without having changed it.
+//! - A lost renewal cannot delete its record immediately. Another renewal may have that record's vote, and get the next
+//!   from a member at which the lock's `SET` is still to arrive.
+//! - Absolute expiries would keep a late `SET` from gaining time. But with a past time, `SET … NX PXAT` deletes the
+//!   holder's key on Dragonfly 1.40, and Redis 6.0 lacks it.
 
 use core::time::Duration;
 

@@ -17,6 +17,14 @@
 //! Generations restart at 1 when a set is founded again, so a promise must not outlive its founding. It is deleted when
 //! a primary without a marker is marked. A stored one may be older than that, so it is also
 //! [checked](Promise::within) whenever it is read.
+//!
+//! If promises are lost and not refilled, two lists can get the same generation. The one on a quorum of members with
+//! intact data wins. Two interleavings remain unsafe:
+//!
+//! - All primaries of an outdated list lose their data together, and a proxy that knows only that list founds a second
+//!   set. It may restore that list for `members_memory_ms`.
+//! - Two primaries are removed concurrently from a set of even size, and half of the primaries lose their data before
+//!   the first removal takes effect.
 
 use alloc::format;
 use alloc::vec;

@@ -8,6 +8,12 @@
 //! A proxy that starts later cannot see the step, and one that was away may not. So those that saw it store it, and a
 //! [`StoredStep`] binds only a proxy that has not read that server process before, or has just had a *gap* in its readings. A
 //! proxy whose own clock is at fault therefore disturbs none that kept watching, and those refute it: see `clock_doubts`.
+//!
+//! A gain of more than 50 ms beyond the allowed drift is a step, whether it was sudden or slewed. Until it is detected,
+//! a lock can expire early on that primary by at most 50 ms plus a round trip. A backward step only prolongs records.
+//!
+//! All grants are held back, whichever members voted, because a refill may have copied a shortened record. The delay is
+//! taken from the validity, so a request with a shorter ttl gets `NOQUORUM`. Renewals and releases do not wait.
 
 use alloc::vec::Vec;
 use core::time::Duration;

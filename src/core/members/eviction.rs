@@ -7,6 +7,10 @@
 //!
 //! A server may evict the stored count too. So a proxy that watches evictions [tags](Evictions::watched) the epochs
 //! that it writes. Beside a marker without that tag, evictions of an unknown age are older than the watch, and no loss.
+//!
+//! The `allkeys-` policies and Dragonfly's cache mode evict the marker too. Once such a server reports evictions, a
+//! missing marker does not show that it is unused. A count that has fallen to 0, as after `CONFIG RESETSTAT`, is no
+//! loss, except on a cluster.
 
 use alloc::format;
 use alloc::string::{String, ToString};

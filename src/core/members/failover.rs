@@ -12,6 +12,14 @@
 //!    already have counted its vote counts no further ones (see [`Views`]).
 //! 5. A proxy that is connected to a superseded server reconnects. If the address still leads there after a pause, the
 //!    server is treated as having lost its data, and returns as a new incarnation (a *failback*).
+//!
+//! That pause is 5 s. While proxies keep reaching different servers, it doubles with each failback, up to 11 minutes. A
+//! proxy that has missed a failover may find the old server restarted, and make it the member again. Proxies that reach
+//! the new server then fail back to that.
+//!
+//! Incarnations cannot stop a quorum of replaced servers, so a master under Sentinel needs a recent confirmation. A
+//! Redis Cluster needs none: a master that is cut off stops serving after `cluster-node-timeout`, before which no
+//! failover begins.
 
 use bytes::Bytes;
 

@@ -1,4 +1,21 @@
 //! Follows the newest membership record, and decides when the one before it no longer matters.
+//!
+//! A data loss includes the record, and one loaded from disk is not trusted. A proxy may write back the record that it
+//! knows only under one of these conditions:
+//!
+//! - Within the last `members_memory_ms`, it has seen a quorum vote under that record or an earlier one. It checks this
+//!   after it has read the new marker, since it may have been suspended. It counts from the quorum's first reply, since
+//!   that member may have moved on long before the last.
+//! - Since the loss was recorded, it has seen a quorum of the other members vote under that record, or all of the
+//!   others if they are fewer than a quorum.
+//! - Since the loss was recorded, it has read all other members, and none has kept its data.
+//!
+//! One survivor is no proof. Let D replace C in {A, B, C}, and C keep running. Then A and B lose their data. One proxy
+//! finds C as the survivor, and restores {A, B, C} on A. Another restores {A, B, D} on B. Both lists then have a
+//! quorum.
+//!
+//! A generation of n members is *over* when n - quorum + 1 of them have stored the next for `members_memory_ms` plus
+//! drift, with no data loss in between. No proxy then restores it, and too few primaries have it to form a quorum.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;

@@ -9,6 +9,25 @@
 //!
 //! Once a refill is possible and no proxy needs the grace period, the member [leaves it](Membership::prepare_refill) as if it
 //! had lost its data again.
+//!
+//! A member enters it once a renewal with a known validity has failed, too few sound members answer for a grant, no
+//! refill is possible, and a reachable majority has stored the new incarnations. After a failover behind a plain
+//! address, all members must have stored them, since nothing else stops the old server. It enters no earlier than 5 s
+//! plus drift after the loss. With Sentinel or host names, and a member unreachable, it waits 5 s more.
+//!
+//! A delayed reclaim grants nothing, but its write may still arrive. That write compares the marker, so it runs only in
+//! the same grace period, and it never replaces a record that was reclaimed there. No other record matters on that
+//! member, which refuses all rivals until every validity from before its loss has ended.
+//!
+//! # Limits
+//!
+//! - A lock is not reclaimed if a primary that has kept its data, and takes writes, lacks it. It may have been
+//!   released.
+//! - If all reachable primaries restart before a holder learns that another client has ended its lock, that holder gets
+//!   the lock back if it renews first, within its validity.
+//! - If a replaced majority's old servers still serve a proxy, a second holder is possible after one ttl, instead of
+//!   after `max_ttl_ms`.
+//! - `RUNLOCK` in a grace period is final, but also answers 1 for a lock that has expired.
 
 use core::time::Duration;
 

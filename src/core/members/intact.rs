@@ -3,6 +3,13 @@
 //!
 //! The evidence is a [`Seal`] that vouches for the member's marker. Whatever this proxy knows against it is recorded as a
 //! further data loss, whose new epoch the seal does not vouch for.
+//!
+//! The design follows Kafka's marker of a clean shutdown (KIP-966). If enough others are sound, an intact member is
+//! refilled like any other, so the failure of one member never depends on a disk. The exception is a member that was
+//! unreachable while others resumed, and returns within one quarantine.
+//!
+//! A member is not intact if this proxy has seen a later stamp on its seal, if its clock has gained too much, or if
+//! another member knows a later incarnation of it. That catches most restored backups.
 
 use alloc::sync::Arc;
 

@@ -2,6 +2,10 @@
 //!
 //! The release is complete once a quorum has them: no rescue can then put the grant on a quorum again. Until then it may
 //! lose to a re-entry, so its deletes spare later versions, and the blockers that may stand for those.
+//!
+//! The deletes are not retried once the release's promises have expired, since a rescued record could then reuse their
+//! versions. A release cannot always delete immediately: the delete could reach one of two primaries with the record,
+//! and the key be read as free, before the lock's delayed `SET` reaches the third and makes it held again.
 
 use std::convert::identity;
 use std::sync::Arc;

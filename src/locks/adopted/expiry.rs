@@ -2,6 +2,10 @@
 //!
 //! Lock code is told no validity, and counts on the whole ttl from the reply on. So the records live longer than was
 //! asked: by the drift allowance, and by the time that writing them took.
+//!
+//! That margin is 50 ms or three round trips. If the write is too slow for it, the proxy extends the records, with a
+//! margin of four times the write's duration, up to 10 s. It also extends them while the reply waits behind other
+//! commands. If they have expired by then, or cannot be extended enough, the client gets an error instead of the lock.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //! Each needs a ballot, so a few pollers would keep the holder from releasing its lock. Such a take therefore first leaves
 //! the record alone for some round trips. If another client sets the same ttl meanwhile, it takes effect just after that
 //! write, and has nothing left to change.
+//!
+//! Its ttl then counts from that write. Pollers with different ttls need a ballot each, so a crowd of those can get
+//! `TRYAGAIN`.
 
 use std::time::Duration;
 

@@ -17,6 +17,9 @@
 //! delayed until the timeout instead, and further while the proxy is short of CPU. Thousands of clients that retry
 //! without a pause would otherwise take up that CPU, until replies from the primaries are read too late and no lock is
 //! granted.
+//!
+//! If the capacity falls below what the held session locks need, the proxy renews them less often, and gives up the
+//! excess. If it suddenly falls to under a quarter of that need, or latency jumps too, most or all of them can be lost.
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, HashMap};

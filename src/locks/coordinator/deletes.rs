@@ -1,4 +1,9 @@
 //! Sends the deletes of a lock's records, for a release or for the withdrawal of a failed attempt.
+//!
+//! An attempt is withdrawn if it is not granted, has no validity left, or its client's connection fails before the
+//! whole grant is written. The delete goes to every primary that was sent the request, and is retried across reconnects
+//! until the ttl has certainly run out. A failed take-over that may have replaced a token is not withdrawn. Its records
+//! expire, or are deleted as strays.
 
 use std::convert::identity;
 use std::sync::Arc;

@@ -2,6 +2,10 @@
 //!
 //! Losing a notice costs time or order, never a lock. A release carries a notice only if another proxy waits, so
 //! locks without waiters cost nothing extra.
+//!
+//! A proxy publishes `broken` after `RBREAK`, after a take-over, and after the release of a session lock that it does
+//! not renew itself. A proxy with a session lock of that name then renews it immediately, to learn whether it is lost.
+//! Otherwise it would reclaim the lock after a data loss.
 
 use std::sync::Arc;
 use std::sync::PoisonError;

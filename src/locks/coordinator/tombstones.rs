@@ -2,6 +2,13 @@
 //!
 //! Only an adopted lock, and a session lock that another proxy renews, are presented again after their release. So only
 //! their deletes write tombstones. Those are collected once every member has confirmed the delete, and expire otherwise.
+//!
+//! The script that deletes the record also writes the tombstone, and a member that lacks the record gets one too. The
+//! proxy collects them within 50 ms of the last confirmation. If a member lacked the record, and may yet get the
+//! grant's `SET`, the proxy first waits 15 s and repeats the delete. Without all confirmations, tombstones last for
+//! `max_ttl_ms` and 15 s, or for the lock's remaining time and 15 s if no command had confirmed or renewed it.
+//!
+//! A tombstone shows that a release was proposed, not that it was chosen, so it permits no delete elsewhere.
 
 use std::borrow::Borrow;
 use std::convert::identity;

@@ -20,6 +20,17 @@
 //!
 //! The marker is read in every batch instead of being tracked with `CLIENT TRACKING`, because Dragonfly's invalidation
 //! arrives after replies that the loss has already affected.
+//!
+//! A vote to grant or extend a lock counts for up to 5 s. A reply that a key is *not* held counts only within the
+//! request's timeout. By a later time, the primary may have lost its data and been allowed to vote again, and could
+//! report as free a lock that was held when the request was made.
+//!
+//! A link that has waited 25 ms for a reply, with a backlog of 2,048 operations, *sheds* the unsent ones whose rounds
+//! the other primaries have decided. Repairs and pending releases make up for them.
+//!
+//! A new connection repeats `CLIENT KILL` until the server reports that no previous one exists, because on Dragonfly a
+//! batch keeps running after the first kill. A server that has had a replica confirms its role in every batch, unless
+//! it is in a cluster. After a demotion it can have older data under the same marker.
 
 pub(crate) mod connection;
 pub(crate) mod control;

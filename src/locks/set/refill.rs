@@ -23,6 +23,18 @@
 //!
 //! A refill uses connections of its own, so that its large replies do not delay lock operations. It falls back to a
 //! link if new connections reach another server.
+//!
+//! # What a refill can leave behind
+//!
+//! - A record that a crashed or partitioned proxy did not remove is copied. If a majority then has it, the lock stays
+//!   taken until it expires, and its token can extend it.
+//! - For an adopted lock that only some sources have, the target gets a blocker. A copy could put a released lock on a
+//!   quorum again. If less than a majority has the lock, it is rescued when it is next used.
+//! - If the sources show different holders for 5 s, the refill writes a key blocker, which stands for all of them.
+//!   `RLOCKS` lists both holders, and neither can renew.
+//! - Each refill may delay a lock's expiry by `clock_drift_factor` of its remaining time. So that repeated refills do
+//!   not prolong it indefinitely, that never raises the time above about `max_ttl_ms`, or above two days if the
+//!   original already has more.
 
 mod calls;
 mod census;

@@ -2,6 +2,10 @@
 //! that has one. The core decides; this module asks and acts.
 //!
 //! Without `trust_disk`, it runs only while the primary has a seal, which another proxy or an earlier setting has left.
+//!
+//! Before a server with a snapshot votes, the proxy voids the seal, sends `SAVE`, and only then writes a new seal. It
+//! repeats that after any other save. After `CONFIG SET appendonly no`, the deletion of the seal does not reach the
+//! log. So the proxy also sends `BGREWRITEAOF`, and gives the member a new incarnation in case that fails.
 
 mod settings;
 

@@ -6,6 +6,11 @@
 //!
 //! The primaries store two facts about a pattern: its *switch*, which `adopt switch` sets, and a flag that it is *in use*, which
 //! the proxies extend while they begin its locks there.
+//!
+//! A proxy that adopts a pattern first scans the upstream for up to 2 s. It sets the pattern's mark unless that scan is
+//! complete and finds no lock, and it has seen no proxy relay the pattern. It then stores that the pattern is in use,
+//! and later proxies skip the scan. `adopt switch` stores that first, has all proxies read it, marks the pattern, and
+//! only then sets the switch.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;

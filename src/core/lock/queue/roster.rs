@@ -5,6 +5,11 @@
 //! next proxy sends a *roll call*, and those ahead of it that do not answer are *passed over* until their next notice.
 //!
 //! A roster only permits attempts. A lost, late or wrong notice costs order or a moment, never exclusion or progress.
+//!
+//! A notice lists a proxy's first 16 waiters, by their arrival times on a hybrid logical clock. A proxy that releases a
+//! lock may hand it to a waiter of its own that is at most 40 ms younger, which keeps very hot locks fast. When a
+//! waiter with an `OWNER` leaves, all proxies keep its arrival time for 10 s, so that its retry keeps its place.
+//! Waiters at proxies that cannot publish are not in this order: see `outsiders`.
 
 mod peers;
 

@@ -4,6 +4,10 @@
 //! ends. A grant in order could not reach a distant client in time, so the order must yield. After its head has
 //! disconnected, a line *probes* the lock. If that stays free while the front of the queue keeps leaving, the line has
 //! *stalled*, and its youngest waiter *passes* the others.
+//!
+//! Such a crowd gets one or two grants a second, if each client stays for about five round trips. It gets several times
+//! as many with a `WAIT` that ends before its clients give up. A grant in order can still cross its client's
+//! disconnect, and then blocks the lock for its ttl.
 
 use core::time::Duration;
 

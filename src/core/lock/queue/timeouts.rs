@@ -6,6 +6,10 @@
 //!
 //! After its null, a waiter with an owner *lingers* in its place, since the packages repeat their `WAIT`. That keeps
 //! readers from joining the holders ahead of a writer, and spares an idle line its notices.
+//!
+//! A wait does not end with null before it has seen a holder, an earlier waiter or lasting records. So a short wait can
+//! take as long as a request without `WAIT`. An overdue waiter stays for about 500 ms and two round trips, and a
+//! lingering one for 250 ms.
 
 use alloc::sync::Arc;
 use core::time::Duration;

@@ -7,6 +7,9 @@
 //!
 //! A crowd's turns would add up. So a key that a turn has kept free in vain has a *cooldown*, at all proxies and until its
 //! next grant. It allows no turn, and its waiters for several keys go and wait for another, all at once.
+//!
+//! The first turn lasts 250 ms and four round trips, the longest 1.7 s, and a cooldown 1.25 s. So on keys that are
+//! always busy, with holds of over 1.7 s, an `RMLOCK` must wait until all are released within one turn.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;

@@ -2,6 +2,9 @@
 //!
 //! A release reopens it, and so does the expiry of the holder's records. It is also polled, because notices can be lost
 //! and Redlock libraries send none. Once the polls have backed off, one read serves many locks.
+//!
+//! Polls back off from 100 ms to 1 s. Another proxy's release counts once its notice has arrived from a quorum, since
+//! the first copy shows only that one primary has deleted the lock.
 
 use core::fmt;
 use core::time::Duration;

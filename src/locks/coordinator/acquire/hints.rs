@@ -1,4 +1,8 @@
 //! What earlier requests have found out about a lock. A missing or outdated hint costs only speed.
+//!
+//! If a refused attempt has left a record on some primary, further requests for those keys read first, until they find
+//! the lock free. Clients that poll would otherwise occupy that primary, and keep the holder's record from being
+//! repaired there. A refusal with `FENCE` has the same effect, since each such attempt outbids the winner's number.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -14,6 +14,10 @@
 //! A lost lock is left to expire. Its holder may have resumed it through another proxy, and even records that are too
 //! few for a renewal may still refuse every rival. A lock that is released for a client that may not know about it is
 //! deleted, unless it was acquired by take-over and another grant of the same owner may depend on its records.
+//!
+//! QUIT and RESET release a lock acquired by take-over only once the client has used the new token, or after
+//! `max_ttl_ms`. A request may be delayed in a load balancer while the client's retry through another proxy is granted.
+//! It then takes the lock over, and the QUIT that follows it would release the lock on which the client relies.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};

@@ -2,6 +2,9 @@
 //!
 //! Locks whose timers have fired queue by expiry, and the congestion windows bound how many are in flight. The time
 //! that this queue is not empty measures the [load](RenewalLoad), by which new session locks are admitted.
+//!
+//! A lock is renewed every third of its ttl. The proxy estimates its renewal capacity from the backlog, and refuses new
+//! session locks above half of it, so that most locks survive if the capacity then halves.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

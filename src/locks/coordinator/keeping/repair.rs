@@ -5,6 +5,19 @@
 //! another proxy has overtaken them. A release through this proxy cancels the repair, or is queued after its write.
 //!
 //! A renewal on which the members disagree starts a rescue, which takes the place of a repair in progress.
+//!
+//! A repair starts 100 ms after a grant that missed a primary, so a lock that is released sooner costs no request. It
+//! waits for any refill to end, and never replaces another holder's record. The granting proxy skips the wait for
+//! releases on a primary that refused the attempt, as long as no other proxy can have completed a repair. For an
+//! adopted lock, a confirmation replaces that wait. A rescue always waits, and so takes about a second.
+//!
+//! # A lock on a minority
+//!
+//! A race's winner has A and B, since C had a rival's attempt. If B fails before the repair, only A has the record. A
+//! release that missed A looks the same, but only after a second failure. So a lock is taken to be held if a member has
+//! its record and no quorum lacks it. A release then deletes it, leaves tombstones, and answers that it was held. A
+//! renewal starts a rescue, and then needs an ordinary quorum. A rival is refused once the record is lasting.
+//! `minority_decisions` counts the releases and the refusals of adopted locks that rest on this rule.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};

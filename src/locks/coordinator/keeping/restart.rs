@@ -2,6 +2,9 @@
 //!
 //! It repairs those that are not, since their own proxy may have died, and their next renewal may be minutes away. It also
 //! deletes [strays](super::strays), and waits for the records that will outlast their locks.
+//!
+//! A record may outlast its lock by a second plus three times the drift of `max_ttl_ms`, which copies may add. A stray
+//! may keep a newer lock off its member, so after waiting for one, the check reads all keys again, for up to 15 s.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,6 +6,11 @@
 //! - It has refused a grant or a repair.
 //! - A renewal or a take-over has written it, and has failed.
 //! - [The check before a restart](super::restart) has found it.
+//!
+//! Strays come from a release that overtakes another proxy's `SET`, a renewal that meets the lock's expiry, a failed
+//! take-over, or a member that runs a write late or whose clock steps back. The proxy reads such a record until a
+//! quorum lacks it. After 1 s, those members get tombstones. After 5.5 s in which it was not prolonged, it is deleted.
+//! That takes two round trips within 500 ms, so more distant members keep their strays until they expire.
 
 use std::sync::Arc;
 use std::time::Duration;

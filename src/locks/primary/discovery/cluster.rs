@@ -3,6 +3,13 @@
 //! One task serves all members. It reads the topology periodically, and promptly when a link fails, and points each
 //! member's [`Locator`] at the master that owns its slot. The incarnations catch an outdated master, but
 //! not one of another cluster. So a report counts only if it shares a node with the last one, or comes from a seed.
+//!
+//! The default slots are the middles of equal ranges of the 16,384 slots. They do not depend on the topology, because
+//! two proxies that saw different topologies would choose different slots, and both grant the same lock.
+//!
+//! Of several reports, the one with the highest cluster epoch wins. Dragonfly has no epochs, so there the majority
+//! wins. A slot that is found on another server, or on a shard that has evicted any key, counts as having lost its
+//! data.
 
 mod advice;
 pub(crate) mod search;

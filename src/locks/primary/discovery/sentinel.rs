@@ -4,6 +4,13 @@
 //! side. So a master votes only for `SENTINEL_CONFIRMATION` after enough sentinels to block a failover have named it, or
 //! after every replica that could have been promoted was still following it. The latter needs a list of replicas that is
 //! known to be complete.
+//!
+//! For that, `SENTINEL REPLICAS` must have as many entries as `num-slaves`. And half of the sentinels must have named
+//! the master, or one that named it must know half of them, since a sentinel that starts behind a partition never
+//! learns of the replicas beyond it.
+//!
+//! Each sentinel is queried once a second, in case the announcement of a failover is lost. If they disagree, the newest
+//! configuration epoch wins. The proxy moves to a master with an older epoch only if at least half of them reply.
 
 use std::sync::Mutex;
 

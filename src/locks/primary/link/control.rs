@@ -2,6 +2,18 @@
 //!
 //! It opens a separate, short-lived connection each time a link connects, so it never delays a lock operation. All
 //! timeouts are set where that connection is made.
+//!
+//! # Differences between servers
+//!
+//! - `SET … NX GET` needs Redis 7.0, Valkey or Dragonfly. Otherwise a `GET` follows the `SET`.
+//! - A release uses `DELEX` from Redis 8.4 and Dragonfly 1.37, `DELIFEQ` from Valkey 9.0, and otherwise a script.
+//! - Dragonfly has no `run_id`, so `master_replid` identifies its process. It evicts keys with `cache_mode`.
+//! - Dragonfly runs a connection's commands in parallel, except for those on the same key.
+//! - Dragonfly's `default_lua_flags` can make scripts non-atomic, so each script sets its own flags.
+//! - Dragonfly expires keys up to 0.7 ms early, which the validity's margin of 2 ms covers.
+//! - A full Redis or Valkey refuses writes, except in a script that has already written. So the script that extends a
+//!   shared lock first removes expired readers. A full Dragonfly refuses each `SET` and `ZADD`, so it cannot extend a
+//!   shared or adopted lock.
 
 use std::time::Duration;
 

@@ -2,6 +2,10 @@
 //!
 //! A take-over that is cancelled after it was sent may still replace the record. It is never withdrawn, because another
 //! grant to the same owner may depend on the record by then. The record expires with its TTL instead.
+//!
+//! The script replaces only the exact value that the attempt found, and keeps the later expiry. After `NOSCRIPT`, it is
+//! resent only while the attempt is active. Later, it would destroy the owner's previous lock without granting a new
+//! one.
 
 use std::sync::Arc;
 
