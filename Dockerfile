@@ -40,7 +40,7 @@ HEALTHCHECK --interval=10s --timeout=3s --start-period=5s --retries=3 \
 ENTRYPOINT ["/usr/local/bin/redlock-proxy"]
 CMD ["--config", "/etc/redlock-proxy.yaml"]
 
-# ---- dev: a proxy with throwaway servers, for tests (docs/testing.md). Build it with `--target dev`.
+# ---- dev: a proxy with throwaway servers, for tests (docs/clients.md). Build it with `--target dev`.
 FROM runtime AS dev
 USER 0:0
 # Debian removes a version from its archive when it is superseded, so a pin would break the build.

@@ -21,9 +21,9 @@ pub fn release_build(package: &str, program: &str) -> PathBuf {
     build(&["--package", package, "--bin", program]).join(program)
 }
 
-/// Likewise, for an example of the Rust package.
+/// Likewise, for an example.
 pub fn release_example(example: &str) -> PathBuf {
-    build(&["--package", "redlock-proxy-client", "--example", example]).join("examples").join(example)
+    build(&["--package", "redlock-proxy", "--example", example]).join("examples").join(example)
 }
 
 /// Returns the folder of the results.

@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.instance }} have lost locks that they were still using"
 
-      # docs/existing-locks.md#warnings explains each counter. Remove `overwritten` if your holders change their value.
+      # docs/adopting.md#warnings explains each counter. Remove `overwritten` if your holders change their value.
       # Remove `cluster_mode` if the upstream is a cluster, and all lock code has a plain client.
       - alert: RedlockProxyAdoptedLocksUnsafe
         expr: |

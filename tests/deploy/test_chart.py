@@ -124,7 +124,7 @@ class Chart(unittest.TestCase):
                 release(limit)
 
     def test_operator_budget_covers_the_primaries_of_the_manual(self):
-        section = (ROOT / "docs/deployments.md").read_text().split("## The Dragonfly operator")[1].split("##")[0]
+        section = (ROOT / "docs/deploying.md").read_text().split("## The Dragonfly operator")[1].split("##")[0]
         budget = yaml.safe_load((ROOT / re.search(r"deploy/kubernetes/[\w.-]+", section)[0]).read_text())["spec"]
         names = re.findall(r"([\w-]+)\.default\.svc", section)
         self.assertEqual(budget["selector"]["matchExpressions"][0]["values"], names)
@@ -172,7 +172,7 @@ class Chart(unittest.TestCase):
         version = subprocess.check_output(["redlock-proxy", "--version"], text=True).split()[1]
         description = yaml.safe_load((CHART / "Chart.yaml").read_text())
         self.assertEqual([description["version"], description["appVersion"]], [version, version])
-        names = ["Dockerfile", "docker-compose.yml", "examples/sidecar/compose.yaml", "docs/kubernetes.md"]
+        names = ["Dockerfile", "docker-compose.yml", "examples/sidecar/compose.yaml", "docs/deploying.md"]
         manifests = [file for file in ROOT.glob("deploy/kubernetes/*.yaml") if "image:" in file.read_text()]
         for file in [*(ROOT / name for name in names), *manifests]:
             tags = re.findall(r'(?:redlock-proxy:|image\.version=")(\d+\.\d+\.\d+)', file.read_text())

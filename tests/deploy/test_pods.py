@@ -197,7 +197,8 @@ class Pods(unittest.TestCase):
         self.assertNotIn("PONG", ask(proxy, "PING", options=()))
 
     def test_values_in_the_manual_start_a_proxy(self):
-        blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.S)
+        section = (ROOT / "docs/deploying.md").read_text().split("\n## Kubernetes")[1]
+        blocks = re.findall(r"```yaml\n(.*?)```", section, re.S)
         self.assertTrue(blocks)
         for values in blocks:
             release = Release(yaml.safe_load(values))

@@ -92,7 +92,7 @@ async fn missing_wrong_and_needless_passwords_are_told_apart() {
 
 /// Creates the user `name` on `server` with the ACL rules that the manual gives for it, followed by `more`.
 async fn create_documented_user(server: &Server, name: &str, more: &[&str]) -> String {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operations.md")).expect("it exists");
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operating.md")).expect("it exists");
     let page = page.replace("\\\n>", "");
     let rules = page.lines().find_map(|line| line.split_once(&format!("ACL SETUSER {name} "))).expect("the command").1;
     let rules = rules.split_whitespace().map(|rule| rule.trim_matches('\'')).chain([">secret"]);

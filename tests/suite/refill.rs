@@ -263,7 +263,7 @@ async fn removing_an_abandoned_set_as_documented_allows_refills_again() {
     fleet[0].flushall().await;
     wait_for_status(&proxy, "the key_prefix of another set").await;
 
-    let page = std::fs::read_to_string("docs/primaries.md").expect("it exists");
+    let page = std::fs::read_to_string("docs/operating.md").expect("it exists");
     let block = page.split("```").find(|block| block.contains("'old:redlock-proxy:*'")).expect("the commands");
     let script: Vec<_> = block.lines().filter_map(|line| line.strip_prefix("$ ").or(line.strip_prefix("> "))).collect();
     let ports: Vec<_> = fleet.iter().map(|server| server.port().to_string()).collect();

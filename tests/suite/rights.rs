@@ -42,7 +42,7 @@ fn documented_upstream() -> Vec<String> {
 }
 
 fn documented_between(start: &str, end: &str) -> Vec<String> {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operations.md")).expect("it exists");
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operating.md")).expect("it exists");
     let (_, line) = page.split_once(start).expect("the command");
     let (line, _) = line.split_once(end).expect("the end delimiter is present");
     // The manual passes the password on standard input.
@@ -238,7 +238,7 @@ async fn the_documented_user_outlives_a_restart() {
     fs::write(&file, "").expect("it is ours");
     let arguments = vec!["--aclfile".to_owned(), file.display().to_string()];
     let mut server = Server::start(Kind::Redis, ServerOptions { arguments, ..ServerOptions::default() }).await;
-    let page = fs::read_to_string("docs/operations.md").expect("it exists");
+    let page = fs::read_to_string("docs/operating.md").expect("it exists");
     let block = page.split("```").find(|block| block.contains("ACL SETUSER redlock")).expect("the commands");
     let script: Vec<_> = block.lines().filter_map(|line| line.strip_prefix("$ ").or(line.strip_prefix("> "))).collect();
     let script =

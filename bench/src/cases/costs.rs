@@ -64,7 +64,7 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
     let rows = usual
         .iter()
         .zip(&large)
-        .map(|(one, other)| [&[one.by.clone()], &cells(one, &usual)[..], &cells(other, &large)].concat());
+        .map(|(one, other)| [std::slice::from_ref(&one.by), &cells(one, &usual), &cells(other, &large)].concat());
     Section { text: markdown(&headings, rows), ..Section::titled(title, [usual, large].concat()) }
 }
 

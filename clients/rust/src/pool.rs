@@ -23,11 +23,11 @@ use tracing::subscriber::NoSubscriber;
 
 use self::crowd::Crowds;
 use self::spares::Spares;
+use crate::Error;
 use crate::connection::{Connection, Endpoint};
 use crate::log::Log;
 use crate::protocol::{Call, Causes, Command, Moment, RequestError, Rotation, Session, Transport};
 use crate::runtime::LazyRuntime;
-use crate::{Error, Lock};
 
 /// After this time, a proxy counts as silent.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains the chart. Set `dragonfly.enabled`, or name your own primaries in `config`.
+# docs/deploying.md explains the chart. Set `dragonfly.enabled`, or name your own primaries in `config`.
 
 image:
   # Push the image that the Dockerfile builds to your registry, and name it here.
@@ -97,7 +97,7 @@ dragonfly:
   # Keep it below the memory limit. Dragonfly needs at least 256mb.
   maxmemory: 512mb
   # A volume for each primary, and `trust_disk` for the proxies: locking resumes seconds after a clean restart of all.
-  # To change it in an existing release, follow docs/kubernetes.md.
+  # To change it in an existing release, follow docs/deploying.md.
   persistence:
     enabled: false
     size: 1Gi

@@ -1,4 +1,4 @@
-//! An application moves its locks in each way of docs/existing-locks.md, and back, with two proxies behind `HAProxy`.
+//! An application moves its locks in each way of docs/adopting.md, and back, with two proxies behind `HAProxy`.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -55,7 +55,7 @@ async fn the_first_seeds_credentials_and_tls_apply_to_every_node() {
     let tls = Some(TlsPort::new(&authority, authority.issue("node", &["127.0.0.1"])));
     let server = ServerOptions { tls, ..ServerOptions::default() };
     let cluster = Cluster::start_with(Kind::Redis, 3, 0, ClusterOptions { server, ..patient_nodes() }).await;
-    // The permissions in docs/operations.md and docs/deployments.md.
+    // The permissions in docs/operating.md and docs/deploying.md.
     let user = "ACL SETUSER redlock on >secret ~{redlock:* &{redlock:* -@all +info +time +client +eval +evalsha +set +get \
                 +mget +del +pttl +pexpire +scan +strlen +publish +subscribe +cluster|slots +cluster|info \
                 +cluster|getkeysinslot";

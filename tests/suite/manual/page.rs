@@ -107,7 +107,7 @@ impl Page {
         blocks
     }
 
-    /// Returns the anchors that GitHub generates for the headings.
+    /// Returns the anchors that GitHub generates for the headings, and the explicit ones.
     pub(super) fn anchors(&self) -> Vec<String> {
         let headings = self.prose().filter(|(_, line)| line.starts_with('#'));
         let mut anchors: Vec<String> = Vec::new();
@@ -118,6 +118,9 @@ impl Page {
             assert!(!anchors.contains(&anchor), "{}: two headings have the anchor #{anchor}", self.path);
             anchors.push(anchor);
         }
+
+        let explicit = self.text.split("<a id=\"").skip(1).filter_map(|rest| rest.split('"').next());
+        anchors.extend(explicit.map(str::to_owned));
         anchors
     }
 }

@@ -234,7 +234,7 @@ final class SpringTest {
   @ResourceLock(CPU)
   final class Guest extends GuestTest {}
 
-  /** The example of docs/testing.md. */
+  /** The example of docs/clients.md. */
   @Nested
   @Order(Order.DEFAULT + 2)
   @ResourceLock(CPU)

@@ -156,7 +156,7 @@ async fn test_guests(stage: &Stage) {
     }
 }
 
-/// Runs the tests of docs/testing.md, which start their own proxies.
+/// Runs the tests of docs/clients.md, which start their own proxies.
 async fn test_fixtures(stage: &Stage) {
     let commands =
         [r#""$HERE/.venv/bin/python" -m pytest test_report.py"#, "node --test report.test.mjs", "./report-go"];

@@ -208,7 +208,7 @@ impl Worker {
         true
     }
 
-    /// An adopted lock outlasts its ttl by three round trips, or by four times a slow write (docs/protocol.md).
+    /// An adopted lock outlasts its ttl by three round trips, or by four times a slow write (src/locks/adopted/expiry.rs).
     fn margin(&self, request: &Request) -> Duration {
         if !self.kind.is_adopted() {
             return Duration::ZERO;
