@@ -203,7 +203,7 @@ func (a *acquisition) sendUntilFailover(ctx context.Context, owner string, failu
 	defer cancel()
 	outcomes := make(chan outcome, 1)
 	go func() {
-		granted, err := a.send(ctx, owner, false, failures, wait)
+		granted, err := a.send(ctx, owner, failures, wait)
 		outcomes <- outcome{granted, err}
 	}()
 
@@ -224,9 +224,14 @@ func (a *acquisition) sendUntilFailover(ctx context.Context, owner string, failu
 	return nil, errSilent
 }
 
-// send sends one request, and may outlast its attempt. The end of ctx cancels only a wait.
+// send sends one request for an owner that holds nothing.
+func (a *acquisition) send(ctx context.Context, owner string, failures int, wait time.Duration) (*grant, error) {
+	return a.request(ctx, owner, false, failures, wait)
+}
+
+// request may outlast its attempt. The end of ctx cancels only a wait.
 // Only an orphan may hold a permit already, so other requests spare the proxy the search.
-func (a *acquisition) send(ctx context.Context, owner string, isOrphan bool, failures int, wait time.Duration) (*grant, error) {
+func (a *acquisition) request(ctx context.Context, owner string, isOrphan bool, failures int, wait time.Duration) (*grant, error) {
 	c, index, sent := a.client, a.first+failures, time.Now()
 	words := append(a.lock.command("LOCK", a.lock.TTL.Milliseconds(), "OWNER", owner), a.lock.mode()...)
 	if a.lock.Permits != 0 && !isOrphan {
@@ -269,7 +274,7 @@ func (a *acquisition) hasTriedAll(failures int) bool { return failures >= len(a.
 
 func (a *acquisition) freeOrphan() error {
 	for a.orphan != "" {
-		granted, err := a.send(a.client.closed, a.orphan, true, a.failures, 0)
+		granted, err := a.request(a.client.closed, a.orphan, true, a.failures, 0)
 		if err != nil {
 			return err
 		}

@@ -91,7 +91,6 @@ pub struct Upstreams {
     /// factory serves a listener with `replicas: true`.
     replicas: Option<ReadServers>,
     learned: LearnedCommands,
-    unblocker: client::Unblocker,
     tcp: Tcp,
     /// Timeout for establishing a connection.
     connect_timeout: Duration,
@@ -137,7 +136,6 @@ impl Upstreams {
             restart_check: ().into(),
             replicas: None,
             learned: LearnedCommands::default(),
-            unblocker: client::Unblocker::default(),
             tcp: config.tcp,
             connect_timeout: config.upstream_connect_timeout,
             answer_timeout: config.connect_timeout,

@@ -794,7 +794,7 @@ impl Session {
             if relay.may_close() {
                 self.client.stage = ClientStage::Stopped;
             } else {
-                relay.unblock();
+                relay.unblock(&self.service.unblocker);
             }
         }
     }

@@ -46,7 +46,7 @@ pub(crate) use self::barrier::ABORTED;
 use self::barrier::{
     AuthState, BackgroundRequest, ClientId, InternalRequest, LastBarrier, ReadFor, RequestGate, UpstreamAuth,
 };
-pub(super) use self::close::Unblocker;
+pub(crate) use self::close::Unblocker;
 pub(crate) use self::deferred::ReportWrite;
 pub(crate) use self::intercept::{Action, ConnectionView, Intercept, Observe, Verdict};
 use self::lines::WaitMark;

@@ -39,7 +39,6 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         restart_check: ().into(),
         replicas: None,
         learned: LearnedCommands::default(),
-        unblocker: client::Unblocker::default(),
         probe_interval: Duration::from_secs(1),
         tcp: Tcp {
             keepalive_idle: Duration::from_secs(10),

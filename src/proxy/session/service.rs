@@ -26,6 +26,7 @@ use crate::config::{Address, Config, CurrentLimits, Limits, Tcp, Users};
 use crate::drain::Drain;
 use crate::limits::{DRAIN_CLOSING, DRAIN_IDLE_FRACTION, UNUSUAL_TTL_MS};
 use crate::local::{ServerView, Snapshot};
+use crate::relay::client::Unblocker;
 use crate::relay::{AuthRequirement, Upstreams};
 use crate::router::ProxyPassword;
 use crate::telemetry::{DROPPED_LINES, may_log, text};
@@ -55,6 +56,7 @@ pub struct Service {
     main_upstreams: Option<Arc<Upstreams>>,
     /// Whether readiness describes a proxy that also has a `locks_only` listener.
     counts_locks_only: bool,
+    pub(super) unblocker: Arc<Unblocker>,
     /// Number of clients that are to be disconnected for shutdown, but are still waiting for replies from the upstream.
     pub(super) unanswered: Arc<AtomicUsize>,
     pub(super) listing: Arc<Semaphore>,
@@ -131,6 +133,7 @@ impl Service {
             main_upstreams: upstreams.clone(),
             upstreams,
             counts_locks_only: false,
+            unblocker: Arc::default(),
             unanswered: Arc::default(),
             listing: Arc::new(Semaphore::new(1)),
             rbreak: config.rbreak,

@@ -140,7 +140,9 @@ async fn no_element_is_lost_while_blocked_clients_are_closed() {
     for &kind in Kind::all() {
         let (upstream, proxy) = upstream_and_proxy(kind, 20_000).await;
         let mut workers = JoinSet::new();
-        for requests in ["BLPOP jobs 0\r\n", "BLPOP jobs 0\r\nLLEN jobs\r\n"].repeat(WORKERS / 2) {
+        // Dragonfly itself drops an element if a request is queued behind the blocked one.
+        let behind = if kind == Kind::Dragonfly { "" } else { "LLEN jobs\r\n" };
+        for requests in ["", behind].repeat(WORKERS / 2).iter().map(|behind| format!("BLPOP jobs 0\r\n{behind}")) {
             let mut worker = proxy.connect().await;
             worker.send_raw(requests).await;
             workers.spawn(async move { worker.try_read_reply().await.ok() });

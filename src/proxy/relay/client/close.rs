@@ -12,6 +12,9 @@
 //! During shutdown, a blocked command is ended with `CLIENT UNBLOCK`, because closing its connection could lose an
 //! element that it has just popped. If it has popped none, its client is closed without a reply, as by a server that stops. A
 //! null would claim that its timeout has passed, although it may have none.
+//!
+//! Dragonfly lacks that command, so its connection is half-closed. It then drops an element that it has just popped only if another
+//! request is queued behind. Holding such requests back in the proxy would be worse: it hides a client's EOF, and cuts its pipeline.
 
 use std::mem;
 use std::sync::Arc;
@@ -374,56 +377,34 @@ impl UpstreamRelay {
 pub(crate) struct Unblocker {
     /// Whether a refused `CLIENT UNBLOCK` has been logged, which is done only once.
     has_warned: AtomicBool,
-    has_asked: AtomicBool,
-    /// Whether the upstream has accepted `CLIENT UNBLOCK`.
-    is_supported: AtomicBool,
 }
 
-/// Sends `CLIENT UNBLOCK id` to the upstream, over a shared connection.
-async fn send_unblock(upstreams: &Arc<Upstreams>, id: u64) -> Option<Answer> {
-    let Opened { line, .. } = Arc::clone(upstreams).share(ConnectOptions::default()).await.ok()?;
-    let mut server = Conversation::new(line, READ_AHEAD_BYTES, 1);
-    server.ask(&[b"CLIENT", b"UNBLOCK", id.to_string().as_bytes(), b"ERROR"]).await.ok()
-}
-
-/// Returns whether the upstream has accepted the command, regardless of whether the client `id` was blocked.
-async fn unblock(upstreams: &Arc<Upstreams>, id: u64) -> bool {
-    let answer = send_unblock(upstreams, id).await;
-    if let Some(Answer::Error(answer)) = &answer
-        && !upstreams.unblocker.has_warned.swap(true, Ordering::Relaxed)
-    {
-        tracing::warn!(
-            answer = printable(answer, REASON_BYTES),
-            "the upstream refuses CLIENT UNBLOCK: blocked clients are half-closed. Dragonfly then loses no element, but another server may"
-        );
+impl Unblocker {
+    /// Sends `CLIENT UNBLOCK id` to the upstream. Returns whether the upstream accepted the command, regardless of
+    /// whether the client `id` was blocked.
+    async fn unblock(&self, upstreams: Arc<Upstreams>, id: u64) -> bool {
+        let Ok(Opened { line, .. }) = upstreams.share(ConnectOptions::default()).await else { return false };
+        let mut server = Conversation::new(line, READ_AHEAD_BYTES, 1);
+        match server.ask(&[b"CLIENT", b"UNBLOCK", id.to_string().as_bytes(), b"ERROR"]).await {
+            Ok(Answer::Integer(_)) => true,
+            Ok(Answer::Error(answer)) => {
+                if !self.has_warned.swap(true, Ordering::Relaxed) {
+                    let answer = printable(&answer, REASON_BYTES);
+                    tracing::warn!(
+                        answer,
+                        "the upstream refuses CLIENT UNBLOCK: blocked clients are half-closed, and an element that arrives at that moment may be lost; on Dragonfly, only if another request is pipelined behind the blocked one"
+                    );
+                }
+                false
+            }
+            Ok(_) | Err(_) => false,
+        }
     }
-    matches!(answer, Some(Answer::Integer(_)))
 }
 
 impl UpstreamRelay {
     pub(crate) fn is_blocked(&self) -> bool {
         self.mode.is_blocked()
-    }
-
-    /// Whether the next request must wait in the proxy for the reply to a blocking command.
-    ///
-    /// Without `CLIENT UNBLOCK`, a shutdown half-closes the connection. Dragonfly then drops the element that it has just popped,
-    /// if another request is queued behind.
-    pub(super) fn waits_behind_blocking(&self) -> bool {
-        let unblocker = &self.upstreams.unblocker;
-        if !self.mode.was_last_blocking() || unblocker.is_supported.load(Ordering::Relaxed) {
-            return false;
-        }
-
-        if !unblocker.has_asked.swap(true, Ordering::Relaxed) {
-            let upstreams = Arc::clone(&self.upstreams);
-            tokio::spawn(async move {
-                // No client has this ID.
-                let is_supported = matches!(send_unblock(&upstreams, 0).await, Some(Answer::Integer(_)));
-                upstreams.unblocker.is_supported.store(is_supported, Ordering::Relaxed);
-            });
-        }
-        true
     }
 
     /// Whether the last reply says only that the client's last command was cut short. A server without `CLIENT UNBLOCK` sends
@@ -435,16 +416,17 @@ impl UpstreamRelay {
     }
 
     /// Starts unblocking the client's blocking command, if there is one, so that the client can be closed.
-    pub(crate) fn unblock(&mut self) {
+    pub(crate) fn unblock(&mut self, unblocker: &Arc<Unblocker>) {
         if !self.mode.is_blocked() || self.unblocking.is_some() || self.close_deadline.is_some() || self.has_unsent() {
             return;
         }
         self.is_cut_short = true;
         let id = self.client_id;
+        let unblocker = Arc::clone(unblocker);
         let upstreams = Arc::clone(&self.upstreams);
         self.unblocking = Some(Box::pin(async move {
             let ClientId::Known(id) = id else { return false };
-            let is_unblockable = timeout(LINGERING_CLOSE, unblock(&upstreams, id)).await.unwrap_or(false);
+            let is_unblockable = timeout(LINGERING_CLOSE, unblocker.unblock(upstreams, id)).await.unwrap_or(false);
             if is_unblockable {
                 // Give the reply time to arrive. If the next command blocks too, or this one had not blocked yet, the
                 // caller then retries.

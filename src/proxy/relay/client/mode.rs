@@ -148,11 +148,6 @@ impl Mode {
         self.expected.front() == Some(ExpectedReply::Blocking)
     }
 
-    /// Whether the last command sent is a blocking one, and is still unanswered.
-    pub(super) fn was_last_blocking(&self) -> bool {
-        self.expected.queue.back().is_some_and(|run| run.awaited == ExpectedReply::Blocking)
-    }
-
     /// Whether the connection has any subscription.
     pub(super) fn is_subscribed(&self) -> bool {
         self.subscriptions.any()

@@ -264,7 +264,7 @@ impl UpstreamRelay {
 
     /// Forwards a request to the upstream, once no lock command is in flight and the connection is open.
     fn pass(&mut self, client: &mut ClientStream, session: &SessionView<'_>, head: &Head) -> RelayStep {
-        if session.in_flight > 0 || self.mode.is_full() || self.waits_behind_blocking() {
+        if session.in_flight > 0 || self.mode.is_full() {
             return RelayStep::Wait;
         }
         let command = self.lines.command(&self.upstreams, head);
