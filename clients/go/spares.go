@@ -13,7 +13,7 @@ const (
 	trimDelay  = time.Second
 	maxOpening = 4
 	maxLent    = 100
-	// For how long no connection is opened in the background after one has failed to open.
+	// For how long no connection is opened in the background after one has failed to open, unless a spare works.
 	openingPause = 5 * time.Second
 	// The minimum time between purges. If the whole set is down, every connection is refused.
 	purgePause = time.Second
@@ -99,11 +99,11 @@ func (s *spares) openOne() {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	s.opening--
-	if err != nil {
+	if err == nil {
+		s.keep(own)
+	} else if s.lent == 0 && len(s.idle) == 0 {
 		s.pausedUntil = time.Now().Add(openingPause)
-		return
 	}
-	s.keep(own)
 }
 
 func (s *spares) trim() {
@@ -126,8 +126,8 @@ func (s *spares) serve() {
 		return
 	}
 
-	// Only one is opened until that works, since a lookup that hangs may block a thread.
-	for allowed := min(len(s.wanted), s.lent+1, maxOpening, maxLent-s.lent); s.opening < allowed; s.opening++ {
+	// Few are opened until that works, since a lookup that hangs blocks a thread. One alone might reach a frozen proxy.
+	for allowed := min(len(s.wanted), s.lent+2, maxOpening, maxLent-s.lent); s.opening < allowed; s.opening++ {
 		go s.openOne()
 	}
 }

@@ -65,6 +65,11 @@ class Line {
     return this.#redis !== undefined;
   }
 
+  /** Whether the socket is connected, even if TLS or the proxy has not answered. */
+  get hasPeer() {
+    return this.#redis?.stream?.remoteAddress !== undefined;
+  }
+
   /**
    * @param {number} limit Milliseconds that the reply may take after the one before.
    * @param {() => Words} words Is called when the command is sent.

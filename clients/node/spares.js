@@ -10,8 +10,10 @@ const IDLE_CONNECTIONS = 4;
 const TRIM_DELAY = 1_000;
 const MAX_OPENING = 4;
 const MAX_LENT = 100;
-/** For how long no spare is opened after one has failed to open. */
+/** For how long no spare is opened after one has failed to open, unless another works. */
 const OPENING_PAUSE = 5_000;
+/** After this time, a connection that is still opening may have reached a frozen proxy. */
+const SLOW_OPENING = 100;
 /** The minimum time between purges. If the whole set is down, every connection is refused. */
 const PURGE_PAUSE = 1_000;
 /** The proxy answers this itself, for any user that has logged in. */
@@ -84,7 +86,6 @@ class Spares {
       return line;
     } catch (error) {
       line.close();
-      this.#pausedUntil = now() + OPENING_PAUSE;
       throw error;
     } finally {
       this.#opening.delete(line);
@@ -109,11 +110,20 @@ class Spares {
   #openMore() {
     if (now() < this.#pausedUntil) return;
 
-    // Only one is opened until that works, since a lookup that hangs blocks a thread that the application needs too.
-    const allowed = Math.min(this.#wanted.length, this.#lent.size + 1, MAX_OPENING, MAX_LENT - this.#lent.size);
+    // Only one is opened until its lookup has ended, since one that hangs blocks a thread that the application needs too.
+    const extra = [...this.#opening].some((line) => line.hasPeer) ? 2 : 1;
+    const allowed = Math.min(this.#wanted.length, this.#lent.size + extra, MAX_OPENING, MAX_LENT - this.#lent.size);
     for (let count = this.#opening.size; count < allowed; count++) {
-      this.open().then((line) => this.giveBack(line), () => {});
+      const timer = setInterval(() => this.#serve(), SLOW_OPENING).unref();
+      this.open()
+        .then((line) => this.giveBack(line), () => this.#pauseUnlessWorking())
+        .finally(() => clearInterval(timer));
     }
+  }
+
+  #pauseUnlessWorking() {
+    const isWorking = this.#lent.size > 0 || this.#idle.length > 0;
+    if (!isWorking) this.#pausedUntil = Math.max(this.#pausedUntil, now() + OPENING_PAUSE);
   }
 
   /** @returns {Turn | undefined} */

@@ -19,7 +19,7 @@ TRIM_DELAY = 1.0
 MAX_OPENING = 4
 MAX_LENT = 100
 OPENING_PAUSE = 5.0
-"""Seconds for which no spare is opened after one has failed to open."""
+"""Seconds for which no spare is opened after one has failed to open, unless another works."""
 PURGE_PAUSE = 1.0
 """Minimum seconds between purges. If the whole set is down, every connection is refused."""
 PROBE = ("INFO", "redlock")
@@ -90,8 +90,9 @@ class Spares:
         if not self._has_demand() or now() < self._paused_until:
             return
 
-        # Only one is opened until that works, since a lookup that hangs blocks a thread.
-        allowed = min(len(self._wanted), self._lent + 1, MAX_OPENING, MAX_LENT - self._lent)
+        # Few are opened until that works, since a lookup that hangs blocks a thread.
+        # One alone might reach a frozen proxy.
+        allowed = min(len(self._wanted), self._lent + 2, MAX_OPENING, MAX_LENT - self._lent)
         while len(self._opening) < allowed:
             self._opening.add(asyncio.create_task(self._open_one(), context=contextvars.Context()))
 
@@ -104,14 +105,17 @@ class Spares:
         return False
 
     async def _open_one(self) -> None:
+        line = None
         try:
-            line = await self.open()
-        except (Unsent, redis.RedisError):
-            self._paused_until = now() + OPENING_PAUSE
-            return
+            with contextlib.suppress(Unsent, redis.RedisError):
+                line = await self.open()
         finally:
             self._opening.discard(asyncio.current_task())
-        self._keep(line)
+
+        if line:
+            self._keep(line)
+        elif not self._lent and not self._idle:
+            self._paused_until = now() + OPENING_PAUSE
 
     async def _connect_in_turn(self) -> AbstractConnection:
         async with self._handshakes:

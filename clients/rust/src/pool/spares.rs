@@ -18,7 +18,7 @@ const IDLE_CONNECTIONS: usize = 4;
 const TRIM_DELAY: Duration = Duration::from_secs(1);
 const MAX_OPENING: usize = 4;
 const MAX_LENT: usize = 100;
-/// For how long no spare is opened after one has failed to open.
+/// For how long no spare is opened after one has failed to open, unless another works.
 const OPENING_PAUSE: Duration = Duration::from_secs(5);
 /// The minimum time between purges. If the whole set is down, every connection is refused.
 const PURGE_PAUSE: Duration = Duration::from_secs(1);
@@ -114,8 +114,8 @@ impl Spares {
 
         let missing = state.wanted.saturating_sub(state.idle.len());
         let capacity = MAX_LENT.saturating_sub(state.lent + state.idle.len());
-        // Only one is opened until that works, since a lookup that hangs blocks a thread.
-        let allowed = missing.min(capacity).min(state.lent + 1).min(MAX_OPENING);
+        // Few are opened until that works, since a lookup that hangs blocks a thread. One alone might reach a frozen proxy.
+        let allowed = missing.min(capacity).min(state.lent + 2).min(MAX_OPENING);
         while state.opening < allowed {
             state.opening += 1;
             tokio::spawn(Arc::clone(self).open_one());
@@ -125,9 +125,13 @@ impl Spares {
     async fn open_one(self: Arc<Self>) {
         let opened = self.open().await;
         lock(&self.state).opening -= 1;
-        match opened {
-            Ok(connection) => self.keep(connection),
-            Err(_) => lock(&self.state).paused_until = Some(Moment::now().after(OPENING_PAUSE)),
+        if let Ok(connection) = opened {
+            return self.keep(connection);
+        }
+
+        let mut state = lock(&self.state);
+        if state.lent == 0 && state.idle.is_empty() {
+            state.paused_until = Some(Moment::now().after(OPENING_PAUSE));
         }
     }
 

@@ -40,6 +40,16 @@ abstract class ShedLockTest {
   }
 
   @Test
+  void renewingRespectsTasksThatHaveOnlyTheirLongLock() throws Exception {
+    RedlockProvider renewing = RedlockProvider.renewing(locks);
+    Term running = locks.acquire(LockRequest.of("shedlock:" + name + "#running"));
+    assertTrue(renewing.lock(task(MAX_TTL, Duration.ZERO)).isEmpty());
+
+    running.close();
+    renewing.lock(task(MAX_TTL, Duration.ZERO)).orElseThrow().unlock();
+  }
+
+  @Test
   void anExtensionLastsWithoutRenewalsOrFails() {
     SimpleLock brief = provider.lock(task(Duration.ofSeconds(20), Duration.ZERO)).orElseThrow();
     SimpleLock extended = brief.extend(MAX_TTL, Duration.ZERO).orElseThrow();

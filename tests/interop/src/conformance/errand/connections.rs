@@ -7,7 +7,7 @@ use support::{Direction, Fault, Proxy, ProxyOptions, Relay, TIMEOUT, free_port};
 use tokio::io::{self, AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{ARRIVAL_GAP, LONG, Scene, take_and_give, until};
 use crate::Stage;
@@ -68,7 +68,32 @@ impl Scene<'_> {
         if silent.accepted() > FEW || driver.log().contains("is retried") {
             return Err(format!("{} connections hang\n{}", silent.accepted(), driver.log()));
         }
-        Ok(())
+        self.one_hanging_connection(&proxy).await
+    }
+
+    /// A spare that has reached a frozen proxy does not keep a slow crowd from getting others.
+    async fn one_hanging_connection(&self, proxy: &Proxy) -> Result<(), String> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let balancer = listener.local_addr().expect("it is bound").to_string();
+        let front = Relay::start(proxy.address());
+        let mut driver = self.driver_at(&front);
+        take_and_give(&mut driver, "one-hanging:first", "exclusive").await?;
+
+        front.redirect(balancer);
+        front.set(Direction::ToClient, Fault::latency(Duration::from_millis(100)));
+        for job in 0..60 {
+            driver.take(&job.to_string(), "one-hanging", LONG, "shared", LONG).await;
+        }
+
+        // The next connection must come while the package still waits for the first.
+        let accept = async || timeout(TIMEOUT, listener.accept()).await.ok()?.ok();
+        let (mut frozen, _) = accept().await.ok_or("no spare is opened")?;
+        let mut discarded = io::sink();
+        tokio::select! {
+            biased;
+            _ = io::copy(&mut frozen, &mut discarded) => Err("no other spare is opened while one hangs".to_owned()),
+            _ = listener.accept() => Ok(()),
+        }
     }
 
     /// Once a proxy has been silent, no wait goes to it on a spare that the balancer has left open.

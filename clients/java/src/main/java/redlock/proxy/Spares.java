@@ -19,7 +19,7 @@ final class Spares {
 
   private static final int MAX_OPENING = 4;
   private static final int MAX_LENT = 100;
-  /** For how long no spare is opened after one has failed to open. */
+  /** For how long no spare is opened after one has failed to open, unless another works. */
   private static final long OPENING_PAUSE_NANOS = SECONDS.toNanos(5);
   /** The minimum time between purges. If the whole set is down, every connection is refused. */
   private static final long PURGE_PAUSE_NANOS = SECONDS.toNanos(1);
@@ -146,8 +146,9 @@ final class Spares {
       wanted.remove();
     }
 
-    // Only one is opened until that works, since a lookup that hangs blocks a thread.
-    int concurrency = Math.min(lent + 1, MAX_OPENING);
+    // Few are opened until that works, since a lookup that hangs blocks a thread. One alone might
+    // reach a frozen proxy.
+    int concurrency = Math.min(lent + 2, MAX_OPENING);
     int missing = Math.min(wanted.size(), MAX_LENT - lent);
     if (opening >= Math.min(concurrency, missing) || Time.now() < pausedUntil) {
       return false;
@@ -160,7 +161,9 @@ final class Spares {
     synchronized (this) {
       opening--;
       if (error != null) {
-        pausedUntil = Time.now() + OPENING_PAUSE_NANOS;
+        if (lent == 0 && idle.isEmpty()) {
+          pausedUntil = Time.now() + OPENING_PAUSE_NANOS;
+        }
         return;
       }
     }

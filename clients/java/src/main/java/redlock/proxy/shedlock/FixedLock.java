@@ -47,7 +47,7 @@ final class FixedLock extends TaskLock {
     Optional<Term> atMost = Optional.empty();
     try {
       atLeast = acquire(client, key, shortTtl, configuration);
-      atMost = atLeast.flatMap(held -> acquire(client, key + "#running", longTtl, configuration));
+      atMost = atLeast.flatMap(held -> acquire(client, key + RUNNING, longTtl, configuration));
     } catch (LockException e) {
       boolean isTooLong = e.getMessage().contains("ERR invalid expire time");
       throw isTooLong ? new LockException(e.getMessage() + ". " + REMEDIES, e.getCause()) : e;

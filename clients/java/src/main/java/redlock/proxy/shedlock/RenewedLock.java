@@ -37,6 +37,17 @@ final class RenewedLock extends TaskLock {
       return Optional.empty();
     }
 
+    // After an outage, a task with a FixedLock may have only its second key.
+    Optional<Term> running = Optional.empty();
+    try {
+      running = acquire(client, key + RUNNING, ttl, configuration);
+    } finally {
+      closeAfter(running.or(() -> acquired).get(), Duration.ZERO);
+    }
+    if (running.isEmpty()) {
+      return Optional.empty();
+    }
+
     Term term = acquired.get();
     Duration grace = ttl.dividedBy(GRACE_PERIODS_PER_TTL);
     var watchdog = new Watchdog(key, term, grace, configuration.getLockAtMostUntil());

@@ -17,6 +17,8 @@ import redlock.proxy.Term;
 /** What both kinds of a task's lock share. */
 abstract class TaskLock extends AbstractSimpleLock {
   static final System.Logger LOG = System.getLogger("redlock.proxy");
+  /** Ends the key that a {@link FixedLock} holds until its task ends. */
+  static final String RUNNING = "#running";
 
   TaskLock(LockConfiguration configuration) {
     super(configuration);
