@@ -136,7 +136,7 @@ async fn a_rolling_restart_keeps_the_order_of_jobs() {
 }
 
 fn cell(table: &str, heading: &str) -> String {
-    let column = table.rfind(heading).expect("the heading");
+    let column = table.find(heading).expect("the heading");
     let row = table.lines().nth(1).expect("a row");
     row[column..].split(' ').next().expect("a cell").to_owned()
 }
