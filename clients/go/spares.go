@@ -13,8 +13,10 @@ const (
 	trimDelay  = time.Second
 	maxOpening = 4
 	maxLent    = 100
-	// For how long no connection is opened in the background after one has failed to open, unless a spare works.
+	// For how long no connection is opened in the background after one has failed to open.
 	openingPause = 5 * time.Second
+	// The same while a spare works.
+	briefPause = 500 * time.Millisecond
 	// The minimum time between purges. If the whole set is down, every connection is refused.
 	purgePause = time.Second
 )
@@ -103,6 +105,8 @@ func (s *spares) openOne() {
 		s.keep(own)
 	} else if s.lent == 0 && len(s.idle) == 0 {
 		s.pausedUntil = time.Now().Add(openingPause)
+	} else {
+		s.pausedUntil = time.Now().Add(briefPause)
 	}
 }
 

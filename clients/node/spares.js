@@ -10,8 +10,10 @@ const IDLE_CONNECTIONS = 4;
 const TRIM_DELAY = 1_000;
 const MAX_OPENING = 4;
 const MAX_LENT = 100;
-/** For how long no spare is opened after one has failed to open, unless another works. */
+/** For how long no spare is opened after one has failed to open. */
 const OPENING_PAUSE = 5_000;
+/** The same while another spare works. */
+const BRIEF_PAUSE = 500;
 /** After this time, a connection that is still opening may have reached a frozen proxy. */
 const SLOW_OPENING = 100;
 /** The minimum time between purges. If the whole set is down, every connection is refused. */
@@ -116,14 +118,14 @@ class Spares {
     for (let count = this.#opening.size; count < allowed; count++) {
       const timer = setInterval(() => this.#serve(), SLOW_OPENING).unref();
       this.open()
-        .then((line) => this.giveBack(line), () => this.#pauseUnlessWorking())
+        .then((line) => this.giveBack(line), () => this.#pause())
         .finally(() => clearInterval(timer));
     }
   }
 
-  #pauseUnlessWorking() {
+  #pause() {
     const isWorking = this.#lent.size > 0 || this.#idle.length > 0;
-    if (!isWorking) this.#pausedUntil = Math.max(this.#pausedUntil, now() + OPENING_PAUSE);
+    this.#pausedUntil = Math.max(this.#pausedUntil, now() + (isWorking ? BRIEF_PAUSE : OPENING_PAUSE));
   }
 
   /** @returns {Turn | undefined} */

@@ -19,7 +19,9 @@ TRIM_DELAY = 1.0
 MAX_OPENING = 4
 MAX_LENT = 100
 OPENING_PAUSE = 5.0
-"""Seconds for which no spare is opened after one has failed to open, unless another works."""
+"""Seconds for which no spare is opened after one has failed to open."""
+BRIEF_PAUSE = 0.5
+"""The same while another spare works."""
 PURGE_PAUSE = 1.0
 """Minimum seconds between purges. If the whole set is down, every connection is refused."""
 PROBE = ("INFO", "redlock")
@@ -114,8 +116,8 @@ class Spares:
 
         if line:
             self._keep(line)
-        elif not self._lent and not self._idle:
-            self._paused_until = now() + OPENING_PAUSE
+        else:
+            self._paused_until = now() + (BRIEF_PAUSE if self._lent or self._idle else OPENING_PAUSE)
 
     async def _connect_in_turn(self) -> AbstractConnection:
         async with self._handshakes:

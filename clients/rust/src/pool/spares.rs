@@ -18,8 +18,10 @@ const IDLE_CONNECTIONS: usize = 4;
 const TRIM_DELAY: Duration = Duration::from_secs(1);
 const MAX_OPENING: usize = 4;
 const MAX_LENT: usize = 100;
-/// For how long no spare is opened after one has failed to open, unless another works.
+/// For how long no spare is opened after one has failed to open.
 const OPENING_PAUSE: Duration = Duration::from_secs(5);
+/// The same while another spare works.
+const BRIEF_PAUSE: Duration = Duration::from_millis(500);
 /// The minimum time between purges. If the whole set is down, every connection is refused.
 const PURGE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -130,9 +132,8 @@ impl Spares {
         }
 
         let mut state = lock(&self.state);
-        if state.lent == 0 && state.idle.is_empty() {
-            state.paused_until = Some(Moment::now().after(OPENING_PAUSE));
-        }
+        let is_working = state.lent > 0 || !state.idle.is_empty();
+        state.paused_until = Some(Moment::now().after(if is_working { BRIEF_PAUSE } else { OPENING_PAUSE }));
     }
 
     fn take_idle(&self) -> Option<Connection> {

@@ -19,8 +19,10 @@ final class Spares {
 
   private static final int MAX_OPENING = 4;
   private static final int MAX_LENT = 100;
-  /** For how long no spare is opened after one has failed to open, unless another works. */
+  /** For how long no spare is opened after one has failed to open. */
   private static final long OPENING_PAUSE_NANOS = SECONDS.toNanos(5);
+  /** The same while another spare works. */
+  private static final long BRIEF_PAUSE_NANOS = OPENING_PAUSE_NANOS / 10;
   /** The minimum time between purges. If the whole set is down, every connection is refused. */
   private static final long PURGE_PAUSE_NANOS = SECONDS.toNanos(1);
 
@@ -161,9 +163,8 @@ final class Spares {
     synchronized (this) {
       opening--;
       if (error != null) {
-        if (lent == 0 && idle.isEmpty()) {
-          pausedUntil = Time.now() + OPENING_PAUSE_NANOS;
-        }
+        boolean isWorking = lent > 0 || !idle.isEmpty();
+        pausedUntil = Time.now() + (isWorking ? BRIEF_PAUSE_NANOS : OPENING_PAUSE_NANOS);
         return;
       }
     }
