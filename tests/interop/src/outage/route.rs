@@ -6,8 +6,7 @@ use support::{Proxy, ProxyOptions, Value, eventually};
 /// The Redis password with which the applications under test connect.
 const PASSWORD: &str = "an-upstreams-password";
 
-/// The proxy's `shutdown_grace_ms`. Shorter than the default, since the test restarts the proxy often, but long enough
-/// that every worker's blocking command is still pending near the end of the grace period.
+/// The proxy's `shutdown_grace_ms`. Shorter than the default, since the test restarts the proxy often.
 const GRACE_MS: u32 = 4_000;
 
 /// One way for applications to reach Redis: a server and its replica, with or without a proxy in front of them.
