@@ -215,7 +215,7 @@ async fn a_slow_name_server_only_delays_the_first_connection() {
     // Lookups take 4 s, longer than any timeout for connecting, and then the file answers.
     let output = with_silent_name_server("dns files", "timeout:4 attempts:1", SLOW_LOOKUPS).await;
     let shown = String::from_utf8_lossy(&output.stdout);
-    for text in ["by a proxy", "by itself", "No lock is held", "no answer from the name server"] {
+    for text in ["by a proxy", "by itself", "No held lock matches", "no answer from the name server"] {
         assert!(shown.contains(text), "no {text:?}: {output:?}");
     }
 }

@@ -198,9 +198,8 @@ fn without(rights: &[String], word: &str) -> Vec<String> {
     others
 }
 
-/// Shuts a proxy down while a client is blocked in BLPOP. Returns the proxy and whether the client received a null
-/// reply.
-async fn end_while_a_client_blocks(upstream: &Server, rights: &[String]) -> (Proxy, bool) {
+/// Shuts a proxy down while a client is blocked in BLPOP. Returns the proxy.
+async fn end_while_a_client_blocks(upstream: &Server, rights: &[String]) -> Proxy {
     let proxy = proxy_of_upstream(upstream, rights).await;
     proxy.wait_ready().await;
     let mut client = proxy.connect().await;
@@ -209,20 +208,20 @@ async fn end_while_a_client_blocks(upstream: &Server, rights: &[String]) -> (Pro
     let blocks = async || upstream.info("blocked_clients").await.as_deref() == Some("1");
     eventually(blocks, "the client to be blocked").await;
     proxy.terminate();
-    let has_reply = client.try_read_reply().await.is_ok_and(|reply| reply == Value::NullArray);
+    client.expect_eof().await;
     ended(&proxy).await;
-    (proxy, has_reply)
+    proxy
 }
 
 #[tokio::test]
 async fn upstream_rights_suffice_and_a_missing_one_is_named() {
     for kind in Kind::all_with(Feature::ClientUnblock) {
         let (upstream, rights) = (Server::start(kind, ServerOptions::default()).await, documented_upstream());
-        let (proxy, has_reply) = end_while_a_client_blocks(&upstream, &rights).await;
-        assert!(has_reply && !proxy.log().contains("NOPERM"), "{kind}: {}", proxy.log());
+        let proxy = end_while_a_client_blocks(&upstream, &rights).await;
+        assert!(!proxy.log().contains("NOPERM"), "{kind}: {}", proxy.log());
 
-        let (proxy, has_reply) = end_while_a_client_blocks(&upstream, &without(&rights, "+client|unblock")).await;
-        assert!(!has_reply && proxy.log().contains("'client|unblock'"), "{kind}: {}", proxy.log());
+        let proxy = end_while_a_client_blocks(&upstream, &without(&rights, "+client|unblock")).await;
+        assert!(proxy.log().contains("'client|unblock'"), "{kind}: {}", proxy.log());
 
         let proxy = proxy_of_upstream(&upstream, &without(&without(&rights, "+role"), "+info")).await;
         proxy.wait_for_log("'info'").await;

@@ -8,10 +8,8 @@
 //! A yield does not poll the sockets if another worker has the I/O driver. So before a link times out a request, it
 //! asks the kernel for unread input.
 
-use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -205,7 +203,9 @@ async fn exchange(link: &Link, connection: &mut Connection, mut wire: Wire) -> N
                 Err(NoVoteReason::TimedOut(link.settings.silence_timeout))
             }
             () = link.notified() => {
-                gather(link).await;
+                // Let all other ready tasks run first, so that their operations join the same write. A yield that skips
+                // the poll of the sockets saves a system call, but its smaller batches cost renewals under load.
+                yield_now().await;
                 Ok(())
             }
             // Yield to other tasks before further batches.
@@ -214,24 +214,6 @@ async fn exchange(link: &Link, connection: &mut Connection, mut wire: Wire) -> N
         if let Err(reason) = handled {
             return reason;
         }
-    }
-}
-
-/// Lets other tasks run first, so that their operations join the same write.
-async fn gather(link: &Link) {
-    // Unlike tokio's yield, this one does not poll the sockets, which is a waste of a system call for a lone client.
-    let mut has_yielded = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-
-    if link.inbox.len() > 1 {
-        yield_now().await;
     }
 }
 
