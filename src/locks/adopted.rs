@@ -647,10 +647,11 @@ impl<'a> Execution<'a> {
     }
 
     /// Answers a command that may not change the grant of `record`. If it has read an earlier grant too, it takes effect
-    /// between the two, when the key was free.
+    /// between the two, when the key was free. So it does if that grant was requested after its arrival.
     fn precede(&self, record: &AdoptedRecord) -> Tried {
         let is_earlier = |first: &AdoptedRecord| first.grant() != record.grant();
-        let was_free = self.patience.first_held.as_ref().is_some_and(is_earlier);
+        let was_free = self.patience.first_held.as_ref().is_some_and(is_earlier)
+            || self.patience.later_grant.as_ref().is_some_and(|later| later.grant() == record.grant());
 
         match self.evaluate(None) {
             Ok(on_free) if was_free && on_free.change == KeyChange::Nothing => Ok(unchanged(on_free)),

@@ -5,7 +5,7 @@
 //!
 //! | message | meaning |
 //! |---|---|
-//! | `age? <ID> <time> <hash> <lock>` | Asks who wrote the version or the grant with this hash. The time is the asker's |
+//! | `age? <ID> <time> <hash> <lock>` | Asks for the age of the [`Subject`] with this hash. The time is the asker's |
 //! | `age <ID> <time> <microseconds>` | The writer's answer |
 //! | `age+ <ID> <time> <microseconds>` | That of a proxy which has only renewed the grant, and knows a lower bound |
 
@@ -43,6 +43,8 @@ pub(super) enum Subject {
     Version,
     /// Its grant to the present holder, which the proxies that took or renewed it know.
     Grant,
+    /// The start of the attempt that has won an unchanged grant. Until then, nobody can have seen that grant.
+    Attempt,
 }
 
 impl Subject {
@@ -51,6 +53,7 @@ impl Subject {
             Self::Version => xxh64(&record.version_id(), 0),
             // An overwrite gives a grant another holder.
             Self::Grant => xxh64(&holder_in(record.value()), xxh64(record.grant(), 0)),
+            Self::Attempt => xxh64(&record.version_id(), 1),
         }
     }
 }
@@ -72,7 +75,8 @@ impl AdoptedLocks {
         precedence: &Precedence,
         patience: Duration,
     ) -> Option<bool> {
-        let slack = Duration::from_millis(self.margin_ms() / 2);
+        let slack_ms = if matches!(subject, Subject::Attempt) { 0 } else { self.margin_ms() / 2 };
+        let slack = Duration::from_millis(slack_ms);
         let hash = subject.hash(record);
         match self.written_at(resource, hash) {
             Some(WriteTime::At(time)) => return precedence.is_older((time, time), slack),
@@ -145,6 +149,9 @@ impl AdoptedLocks {
         let (last, written) = self.last_writes.find_dated(resource, self.coordinator.clock().now())?;
         if Subject::Version.hash(&last.record) == hash {
             return Some(WriteTime::At(written));
+        }
+        if Subject::Attempt.hash(&last.record) == hash && last.record.version() == 0 {
+            return Some(WriteTime::At(last.window.started));
         }
         (Subject::Grant.hash(&last.record) == hash).then_some(last.grant_time)
     }

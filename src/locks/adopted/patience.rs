@@ -61,13 +61,15 @@ pub(super) struct Patience {
     pub(super) precedence: Precedence,
     /// The first grant that it has read on a quorum.
     pub(super) first_held: Option<AdoptedRecord>,
+    /// A grant that was requested after the command arrived, by its writer's account.
+    pub(super) later_grant: Option<AdoptedRecord>,
     /// The ttl that this proxy last gave the lock.
     ttl: Option<Duration>,
 }
 
 impl Patience {
     pub(super) fn after_reply(&self) -> Self {
-        Self { precedence: self.precedence.clone().after_reply(), first_held: None, ..*self }
+        Self { precedence: self.precedence.clone().after_reply(), first_held: None, later_grant: None, ..*self }
     }
 
     /// Whether the command began late, or has waited for the primaries.
@@ -114,7 +116,18 @@ impl AdoptedLocks {
             precedence.note_older(last.record.clone());
         }
         let ttl = last_write.as_ref().map(|last| last.window.ttl.as_duration());
-        (Patience { began, has_read: false, has_waited: false, precedence, first_held: None, ttl }, last_write)
+        (
+            Patience {
+                began,
+                has_read: false,
+                has_waited: false,
+                precedence,
+                first_held: None,
+                later_grant: None,
+                ttl,
+            },
+            last_write,
+        )
     }
 
     /// A request that is read just after a stall of this process may be as old as the stall.
@@ -323,11 +336,27 @@ impl Execution<'_> {
         };
 
         self.guard = None;
-        let is_older = Box::pin(self.ask_writers(record, margin, without_answer)).await.unwrap_or(without_answer);
+        let answer = Box::pin(self.ask_writers(record, margin, without_answer)).await;
+        if answer == Some(false) && Box::pin(self.was_requested_later(record, margin)).await {
+            self.patience.later_grant = Some(record.clone());
+        }
+
+        let is_older = answer.unwrap_or(without_answer);
         if is_older {
             self.patience.precedence.note_older(record.clone());
         }
         is_older
+    }
+
+    /// Whether the attempt that won the grant of `record` is known to have begun after the command arrived.
+    async fn was_requested_later(&self, record: &AdoptedRecord, margin: Duration) -> bool {
+        let precedence = &self.patience.precedence;
+        if record.version() != 0 || !precedence.knows_arrival() {
+            return false;
+        }
+
+        let lock = (&self.code.resource, record);
+        self.locks.is_older(lock, Subject::Attempt, precedence, margin + REPAIR_DELAY).await == Some(false)
     }
 
     /// Raises the ttl of `change` if it would cut short one that may have been set after the command arrived. Its client
