@@ -647,7 +647,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Answers a command that may not change the grant of `record`. If it has read an earlier grant too, it takes effect
-    /// between the two, when the key was free. So it does if that grant was requested after its arrival.
+    /// between the two, when the key was free. So it does if that grant was requested after the command began.
     fn precede(&self, record: &AdoptedRecord) -> Tried {
         let is_earlier = |first: &AdoptedRecord| first.grant() != record.grant();
         let was_free = self.patience.first_held.as_ref().is_some_and(is_earlier)

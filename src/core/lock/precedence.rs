@@ -99,11 +99,6 @@ impl Precedence {
         Self { prompt_until: None, after_stall: None, is_answered: true, ..self }
     }
 
-    /// Whether the command had certainly been sent by the time that counts as its arrival. After a stall, that is only a lower bound.
-    pub const fn knows_arrival(&self) -> bool {
-        self.prompt_until.is_some() && self.after_stall.is_none()
-    }
-
     pub const fn is_answered(&self) -> bool {
         self.is_answered
     }

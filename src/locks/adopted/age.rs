@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use xxhash_rust::xxh64::xxh64;
 
 use super::AdoptedLocks;
-use super::last_write::WriteTime;
+use super::last_write::{WriteRound, WriteTime};
 use crate::adopt::holder_in;
 use crate::coordinator::acquire::hints::HashCache;
 use crate::limits::{ADOPTION_MESSAGES, RECONNECT_MAX};
@@ -150,8 +150,10 @@ impl AdoptedLocks {
         if Subject::Version.hash(&last.record) == hash {
             return Some(WriteTime::At(written));
         }
-        if Subject::Attempt.hash(&last.record) == hash && last.record.version() == 0 {
-            return Some(WriteTime::At(last.window.started));
+        if let WriteRound::Take(round) = &last.round
+            && Subject::Attempt.hash(&last.record) == hash
+        {
+            return Some(WriteTime::At(round.window.started));
         }
         (Subject::Grant.hash(&last.record) == hash).then_some(last.grant_time)
     }

@@ -61,7 +61,7 @@ pub(super) struct Patience {
     pub(super) precedence: Precedence,
     /// The first grant that it has read on a quorum.
     pub(super) first_held: Option<AdoptedRecord>,
-    /// A grant that was requested after the command arrived, by its writer's account.
+    /// A grant that was requested after the command began, by its writer's account.
     pub(super) later_grant: Option<AdoptedRecord>,
     /// The ttl that this proxy last gave the lock.
     ttl: Option<Duration>,
@@ -348,15 +348,16 @@ impl Execution<'_> {
         is_older
     }
 
-    /// Whether the attempt that won the grant of `record` is known to have begun after the command arrived.
+    /// Whether the attempt that won the grant of `record` is known to have begun after this command did.
     async fn was_requested_later(&self, record: &AdoptedRecord, margin: Duration) -> bool {
-        let precedence = &self.patience.precedence;
-        if record.version() != 0 || !precedence.knows_arrival() {
+        if record.version() != 0 || self.patience.precedence.is_answered() {
             return false;
         }
 
+        // Its arrival would be too early: that is only a lower bound, and the connection's earlier commands run after it.
+        let start = Precedence::new(self.patience.began, self.locks.prompt_time());
         let lock = (&self.code.resource, record);
-        self.locks.is_older(lock, Subject::Attempt, precedence, margin + REPAIR_DELAY).await == Some(false)
+        self.locks.is_older(lock, Subject::Attempt, &start, margin + REPAIR_DELAY).await == Some(false)
     }
 
     /// Raises the ttl of `change` if it would cut short one that may have been set after the command arrived. Its client
