@@ -120,9 +120,10 @@ impl Coordinator {
         by: Releaser<'_>,
     ) -> Released {
         let started = self.clock.now();
+        let had_grace = self.set.has_grace();
         let (verdict, round) = self.first_release_round(&resource, &token, is_renewed_elsewhere).await;
         if verdict == ReleaseVerdict::NoQuorum {
-            let released = Box::pin(self.settle_release(&resource, &token, round)).await;
+            let released = Box::pin(self.settle_release(&resource, &token, round, had_grace)).await;
             self.note_release(&resource, token.as_bytes(), started, released.verdict(), by);
             return released;
         }
@@ -164,6 +165,7 @@ impl Coordinator {
         resource: &Resource,
         token: &Token,
         mut round: Arc<SingleRound<ReleaseTally>>,
+        had_grace: bool,
     ) -> Released {
         let mut backoff = MembershipBackoff::default();
         loop {
@@ -184,7 +186,8 @@ impl Coordinator {
 
             let (verdict, retry) = self.release_round(resource, token).await;
             if verdict == ReleaseVerdict::NotHeld {
-                return Released::NotHeld;
+                // In a grace period the delete itself casts no vote, so the first round may have had its effect unseen.
+                return if had_grace { Released::NoQuorum(reason) } else { Released::NotHeld };
             }
             round = retry;
         }
