@@ -6,4 +6,9 @@ rules:
   truthy: {check-keys: false}
   line-length: {max: 120}
   document-start: disable
-  comments: {min-spaces-from-content: 1}
+  # The template comments out its defaults as `#key: value`, so that they stand apart from their descriptions.
+  comments:
+    min-spaces-from-content: 1
+    ignore: config/redlock-proxy.yaml
+  comments-indentation:
+    ignore: config/redlock-proxy.yaml
