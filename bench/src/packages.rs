@@ -11,6 +11,9 @@ use crate::programs::release_example;
 
 const CONFORMANCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/conformance");
 
+/// How the languages print a vacant election.
+const NO_LEADER: [&str; 4] = ["None", "null", "none", ""];
+
 /// Each package's name, and the command that starts its driver.
 pub const DRIVERS: [(&str, &str); 5] = [
     ("Python", r#""$CONFORMANCE/.venv/bin/python" driver.py"#),
@@ -71,11 +74,13 @@ impl Driver {
         while running > 0 {
             let mut line = String::new();
             self.reports.read_line(&mut line).expect("UTF-8");
-            let (job, report) = line.trim_end().split_once(' ').expect("the driver runs");
+            assert!(!line.is_empty(), "the driver has exited");
+            let (job, report) = line.trim_end().split_once(' ').unwrap_or((line.trim_end(), ""));
+            let has_ended = report == "released" || NO_LEADER.contains(&report);
             match report {
                 "held" => self.say(&format!("give {job}")),
-                "released" | "none" if began.elapsed() >= span => running -= 1,
-                "released" | "none" => {
+                _ if has_ended && began.elapsed() >= span => running -= 1,
+                _ if has_ended => {
                     let client = job.split('-').next().and_then(|client| client.parse().ok());
                     self.begin(order, client.expect("a job of ours"));
                 }
