@@ -12,7 +12,7 @@ use crate::programs::release_example;
 const CONFORMANCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/conformance");
 
 /// How the languages print a vacant election.
-const NO_LEADER: [&str; 4] = ["None", "null", "none", ""];
+const NO_LEADER: [&str; 5] = ["None", "null", " <nil>", "none", "Ok(None)"];
 
 /// Each package's name, and the command that starts its driver.
 pub const DRIVERS: [(&str, &str); 5] = [
