@@ -350,7 +350,9 @@ impl Execution<'_> {
 
     /// Whether the attempt that won the grant of `record` is known to have begun after this command did.
     async fn was_requested_later(&self, record: &AdoptedRecord, margin: Duration) -> bool {
-        if record.version() != 0 || self.patience.precedence.is_answered() {
+        // A delayed command keeps its error, which tells its client of the delay.
+        let is_prompt = self.patience.precedence.is_prompt(self.coordinator.clock().now());
+        if record.version() != 0 || !is_prompt {
             return false;
         }
 
