@@ -1,7 +1,7 @@
 # redlock-proxy beside an application. They share a Unix socket, which only containers with this volume can reach.
 services:
   proxy:
-    image: redlock-proxy:0.9.0
+    image: redlock-proxy:0.10.0
     command:
       - --set=listen=[{"address":"unix:/run/redlock-proxy/proxy.sock","mode":"0666"}]
       - --primary=lock-1.example:6379
