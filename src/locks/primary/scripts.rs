@@ -51,6 +51,7 @@ scripts! {
     STORE_STEP = "store_step",
     REFUTE_STEP = "refute_step",
     TAKE_OVER = "take_over",
+    TAKE_OVER_MANY = "take_over_many",
     TRIAL = "trial",
 }
 
@@ -80,6 +81,7 @@ const HELPERS: &[(&str, &str)] = &helpers![
     "repair",
     "seals",
     "step_report",
+    "take_over",
     "take_shared",
     "tokens",
     "votes",
