@@ -14,6 +14,21 @@ pub fn matches_key(pattern: &[u8], text: &[u8]) -> bool {
     matches_folded(pattern, text, |byte| byte)
 }
 
+/// Returns the only key that the pattern matches, if it has no wildcard.
+pub fn literal(mut pattern: &[u8]) -> Option<Vec<u8>> {
+    let mut key = Vec::with_capacity(pattern.len());
+    loop {
+        match pattern {
+            [] => return Some(key),
+            [b'*' | b'?' | b'[', ..] => return None,
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => {
+                key.push(*byte);
+                pattern = rest;
+            }
+        }
+    }
+}
+
 /// Returns whether the glob `pattern` matches all of `text`, comparing bytes after mapping them through `fold`, such as
 /// to lower case.
 ///

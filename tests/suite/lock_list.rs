@@ -141,7 +141,7 @@ async fn a_hundred_thousand_locks_are_listed_in_bounded_memory() {
     client.is_quiet_for(3 * TIMEOUT).await;
     assert_eq!(client.read_reply().await.items().len(), 10_000);
     // This pattern requires a scan of the whole keyspace.
-    assert_eq!(names(&client.call(&["RLOCKS", "MATCH", "many:99999"]).await), ["many:99999"]);
+    assert_eq!(names(&client.call(&["RLOCKS", "MATCH", "man?:99999"]).await), ["many:99999"]);
     bystander.was_served().await;
     let grown = rig.proxy.footprint().resident_bytes.saturating_sub(before);
     assert!(grown < 100 * 1024 * 1024, "{grown} bytes");
@@ -233,6 +233,9 @@ async fn locks_shows_the_clients_and_ages_of_another_proxy() {
         serde_json::from_str::<Vec<_>>(&stdout).expect("JSON").iter().filter(|lock| is_known(lock)).count() == 400
     };
     support::eventually(knows_all, "the other proxy's answers").await;
+
+    let (_, stdout, _) = run(&["break", "job 0\n", "--yes", "--via", &asked.address()]).await;
+    assert!(stdout.lines().any(|line| line.starts_with("client ") && line.ends_with(" 100%")), "{stdout}");
 }
 
 #[tokio::test]
@@ -254,6 +257,25 @@ async fn locks_takes_a_name_and_the_proxys_file() {
     assert_eq!(run(&["locks", "other", "--config", file]).await.1, "No held lock matches other.\n");
     let (_, stdout, stderr) = run(&["primaries", "--config", file]).await;
     assert!(stdout.contains("ROUND TRIP") && stdout.contains("locks pause for "), "{stdout}{stderr}");
+}
+
+#[tokio::test]
+async fn one_lock_and_its_permits_are_listed_without_a_scan() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses())).await;
+    let mut client = proxy.connect().await;
+    let pool: &[&str] = &["pool", "60000", "PERMITS", "1000"];
+    for request in [pool, pool, &["a*", "60000"], &["ab", "60000"]] {
+        granted(&client.call(&[&["RLOCK"], request].concat()).await);
+    }
+    for server in fleet.iter() {
+        assert_eq!(server.command(&["ACL", "SETUSER", "default", "-scan"]).await, Value::ok());
+    }
+
+    assert!(client.call(&["RLOCKS", "MATCH", "a*"]).await.is_error());
+    assert_eq!(names(&client.call(&["RLOCKS", "MATCH", "a\\*"]).await), ["a*"]);
+    assert_eq!(names(&client.call(&["RLOCKS", "MATCH", "pool"]).await), ["pool", "pool"]);
+    assert!(client.call(&["RLOCKS", "MATCH", "a"]).await.items().is_empty());
 }
 
 #[tokio::test]

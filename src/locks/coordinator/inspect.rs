@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::reads::IsEnough;
-use super::{ClientPresence, Coordinator};
+use super::{ClientPresence, Coordinator, NoQuorum};
 use crate::lock::{Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, Quorum, Readers, Resource, Token};
 use crate::primary::Voters;
 use crate::set::refill::is_proxy_token;
@@ -69,6 +69,16 @@ impl Coordinator {
             }
         }
         if found.is_incomplete { Inspection { state: LockState::Unknown, ..found } } else { found }
+    }
+
+    /// Returns the names of the records of those permits of `resource` that are held.
+    pub async fn names_of_held_permits(
+        &self,
+        resource: &Resource,
+        client: &ClientPresence,
+    ) -> Result<Vec<Resource>, NoQuorum> {
+        let held = self.held_permits(resource, client, Voters::Sound).await?;
+        Ok(held.iter().map(|(number, _)| resource.permit(*number)).collect())
     }
 
     /// Updates this proxy's view of the members, since every batch ends with a read of the marker.

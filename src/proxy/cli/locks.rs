@@ -146,14 +146,17 @@ pub(super) fn break_lock(args: &BreakArgs) -> Exit {
 }
 
 async fn break_one(proxies: &mut Proxies, key: &[u8], is_confirmed: bool) -> io::Result<Exit> {
-    let found = Proxy::connect(proxies.choose().await).await?.ask(&[b"RINSPECT", key], INSPECT_TIMEOUT).await?;
+    let mut proxy = Proxy::connect(proxies.choose().await).await?;
+    let found = proxy.ask(&[b"RINSPECT", key], INSPECT_TIMEOUT).await?;
     let found = Fields::of(&found)?;
     let holder = found.text("holder");
     if holder.is_empty() {
         log(no_holder_message(key, &found.text("state")));
         return Ok(Exit::NotYet);
     }
-    print(&described(key, found));
+
+    let client = client_of(proxy, key, &holder).await.unwrap_or_else(|| found.text("session"));
+    print(&described(key, found, client));
     let question = "Its holder may still be running, and another client can acquire it immediately. Break it?";
     if !is_confirmed && !confirm(question, "not broken")? {
         return Ok(Exit::NotYet);
@@ -167,6 +170,14 @@ async fn break_one(proxies: &mut Proxies, key: &[u8], is_confirmed: bool) -> io:
         log("not broken: that holder no longer holds the lock");
         Ok(Exit::NotYet)
     }
+}
+
+/// Returns the client that took the lock, if any proxy knows it. A lock can be broken without that.
+async fn client_of(mut proxy: Proxy, key: &[u8], holder: &str) -> Option<String> {
+    let listed = proxy.ask(&[b"RLOCKS", b"MATCH", &escaped(key), b"DETAILS"], INSPECT_TIMEOUT).await;
+    let Ok(Answer::Array(locks)) = listed else { return None };
+    let lock = locks.iter().flat_map(Fields::of).find(|lock| lock.text("holder") == holder)?;
+    Some(lock.text("client"))
 }
 
 /// Lists the locks whose owners match `pattern`.
@@ -231,15 +242,15 @@ fn no_holder_message(key: &[u8], state: &str) -> String {
     }
 }
 
-fn described(key: &[u8], found: Fields<'_>) -> String {
+fn described(key: &[u8], found: Fields<'_>, client: String) -> String {
     let holds = |primary: &&Answer| Fields::of(primary).is_ok_and(|primary| primary.text("state") == "held");
     let primaries = found.list("primaries");
     let on = format!("{} of {} primaries", primaries.iter().filter(holds).count(), primaries.len());
-    let known = |text: String| if text.is_empty() { "not known here".to_owned() } else { text };
+    let known = |text: String| if text.is_empty() { "unknown".to_owned() } else { text };
     let lines = [
         ["lock", &printable(key)],
         ["owner", &known(found.text("owner"))],
-        ["client", &known(found.text("session"))],
+        ["client", &known(client)],
         ["ends in", &found.number("ttl").map_or("never".to_owned(), duration)],
         ["waiting", &found.number("waiters").unwrap_or(0).to_string()],
         ["held on", &on],

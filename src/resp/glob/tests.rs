@@ -72,6 +72,14 @@ proptest! {
     }
 
     #[test]
+    fn a_literal_pattern_matches_only_its_key(pattern in r"[ab\\]{0,3}[*?\[\]]?", text in r"[ab*\]\\]{0,2}") {
+        if let Some(key) = literal(pattern.as_bytes()) {
+            prop_assert!(matches_key(pattern.as_bytes(), &key));
+            prop_assert_eq!(matches_key(pattern.as_bytes(), text.as_bytes()), key == text.as_bytes());
+        }
+    }
+
+    #[test]
     fn stars_match_like_a_naive_recursive_matcher(pattern in "[ab*]{0,8}", text in "[ab]{0,8}") {
         fn plain(pattern: &[u8], text: &[u8]) -> bool {
             match (pattern, text) {

@@ -161,6 +161,11 @@ impl<'a> Listing<'a> {
             return Err(no_quorum());
         }
 
+        let named = glob::literal(&command.pattern).and_then(|name| Resource::new(&name, service.limits.key_bytes).ok());
+        if let Some(name) = named.filter(|_| !is_incomplete) {
+            return self.add_named(name, command).await.map_err(NoQuorum::into_text);
+        }
+
         let mut missing = if is_incomplete { readable } else { snapshot.quorum.total() - snapshot.quorum.needed() + 1 };
         let mut failure = None;
         for (index, primary) in snapshot.primaries.iter().enumerate().filter(|(_, primary)| is_readable(primary)) {
@@ -190,6 +195,13 @@ impl<'a> Listing<'a> {
 
     fn is_full(&self) -> bool {
         [self.remaining_count, self.bytes, self.scans, self.inspections].contains(&0)
+    }
+
+    /// Adds the holders of one lock and of its permits without a scan, whose time would grow with all other keys.
+    async fn add_named(&mut self, name: Resource, command: &Rlocks) -> Result<(), NoQuorum> {
+        let mut records = self.service.coordinator.names_of_held_permits(&name, self.client).await?;
+        records.push(name);
+        self.add(records, command).await
     }
 
     /// Scans the primary at `index` for locks that `command` asks for, and adds them to the reply that is being
