@@ -270,9 +270,9 @@ keys! {
             words: &["auto", "close", "error", "ping"],
             meanings: [None, Some(UpstreamDown::Close), Some(UpstreamDown::Error), Some(UpstreamDown::PingAndAbandon)],
         },
-        "While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` \
-         does too, but answers PING. `auto` is `close` without `adopt`. With it, `auto` is like `ping`, but never gives up \
-         on a command that was sent.";
+        "What clients get while the upstream is unreachable. `close` disconnects them. `error` answers UPSTREAMDOWN. \
+         `ping` does so too, except to PING. `auto` disconnects them unless `adopt` is set; then it is like `ping`, \
+         but keeps waiting for commands that the upstream has been sent.";
     UPSTREAM_CONNECT_TIMEOUT_MS: Integer = "upstream_connect_timeout_ms", "milliseconds",
         Integer::within(limits::UPSTREAM_CONNECT_TIMEOUT_MS, limits::UPSTREAM_CONNECT_TIMEOUT_MS_DEFAULT),
         "Timeout for connecting to the upstream. Replies have none.";
@@ -302,9 +302,9 @@ keys! {
     MAX_WAIT_MS: Integer = "max_wait_ms", "milliseconds", Integer::within(limits::MAX_WAIT_MS, limits::MAX_WAIT_MS_DEFAULT),
         "Maximum WAIT time that a client may request.";
     ATTEMPTS: Integer = "attempts", "attempts", Integer::within(limits::ATTEMPTS, limits::ATTEMPTS_DEFAULT),
-        "With 3 or more, a race is retried until it has a winner. A lower value limits the attempts, so all may get null.";
+        "Clients that race for a free lock retry until one wins. A value of 1 or 2 limits their attempts instead, so all may get null.";
     RETRY_DELAY_MS: Integer = "retry_delay_ms", "milliseconds", Integer::within(limits::RETRY_DELAY_MS, limits::RETRY_DELAY_MS_DEFAULT),
-        "If `attempts` is a limit, the maximum random backoff before the second attempt. It doubles with each further attempt.";
+        "The longest random pause between two attempts, if `attempts` is 2.";
     CLOCK_DRIFT_FACTOR: Special = "clock_drift_factor", "fraction of the ttl",
         Special(Kind::Share { range: limits::CLOCK_DRIFT_PPM, default: limits::CLOCK_DRIFT_PPM_DEFAULT }),
         "This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.";
