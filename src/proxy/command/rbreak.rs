@@ -1,4 +1,7 @@
 //! `RBREAK key holder`: forcibly release another client's lock.
+//!
+//! A key without an expiry is left alone. The previous holder learns of the loss at its next `REXTEND`, or immediately
+//! with `SESSION NOTIFY`.
 
 use bytes::Bytes;
 use redlock_core::lock::{Resource, fingerprint};

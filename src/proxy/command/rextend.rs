@@ -1,4 +1,10 @@
 //! `REXTEND` and `RMEXTEND`: extend one lock or several.
+//!
+//! With `WITHIN` or `WAIT`, later replies on the connection wait for this one. A time of 0 is the same as omitting the
+//! option.
+//!
+//! With `SESSION`, the limits on new session locks apply: after such an error, a client can still renew without
+//! `SESSION`. `session.max_lifetime_ms` restarts with each connection.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,21 @@
 //! `RINSPECT key [NOPERMITS]`: show the state of a lock.
+//!
+//! The reply is a map:
+//!
+//! - `state`: `free`, `held`, `contested` (held on some primaries, but with no visible majority) or `unknown` (no
+//!   majority answered).
+//! - `ttl`: the remaining time for which a majority holds the lock; null unless held.
+//! - `owner`: the name given with `OWNER`, or null.
+//! - `holder`: an ID of the grant, for `RBREAK`: the first 12 hex digits of the token's SHA-256.
+//! - `session`: the holder's address and client name, for a session lock of this proxy.
+//! - `waiters`: the number of clients waiting at this proxy.
+//! - `primaries`: each primary's `address`, `ttl` and `state` (`free`, `held`, `unknown` or `quarantined`).
+//! - `mode`: `exclusive`, `shared` or `permits`; null unless held.
+//! - `holders`: the number of holders. The reply describes one of them, and `RLOCKS` shows the others.
+//! - `incomplete`: present only after a data loss. A lock that has not been reclaimed is missing, although it may be
+//!   held.
+//! - `all_waiters`: present only while clients wait. It is their number at all proxies, as far as notices have reached
+//!   this one.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! `RLOCK` and `RMLOCK`: acquire one lock, or several as a unit.
+//!
+//! With `WAIT`, the reply can come about 500 ms and a few round trips after the timeout, and up to 5 s after it if the
+//! primaries are slow. `FENCE` cannot be combined with `SHARED` or `PERMITS`, because concurrent holders have no order.
+//! A take-over that fails leaves the previous validity intact.
 
 use std::sync::Arc;
 

@@ -1,4 +1,15 @@
 //! `RLOCKS [MATCH pattern] [COUNT n] [OWNER pattern] [DETAILS]`: list the held locks.
+//!
+//! The reply has a map for each holder, in no particular order, with `key` and `RINSPECT`'s `ttl`, `owner`, `holder`,
+//! `mode`, `session`, `waiters` and `incomplete`.
+//!
+//! - `DETAILS` adds `all_waiters`, `first_waiters` (up to three), `age` and `client`, and can take half a second
+//!   longer. The last two are known for session locks, locks with an `OWNER` (up to 50,000 per proxy), and locks in the
+//!   history.
+//! - The reply is limited to `COUNT` holders (default 1,000, at most 10,000), to 4 MB, and to 500 holders of one shared
+//!   lock. It comes from `SCAN`, and may miss concurrent changes.
+//! - While the set waits because it is new or has lost its data, the list has every lock of which any member has a
+//!   proxy's record, marked `incomplete`. If there is none, the reply is `NOQUORUM`.
 
 use std::time::Duration;
 

@@ -1,5 +1,41 @@
 //! `RPRIMARIES [CHECK | APPLY [WITHOUT primary ...] | BEGIN [NOW] [confirmation] | LOWER]`: show the primaries, rehearse a
 //! restart, change the members of the set, start the set, or lower its `max_ttl_ms`.
+//!
+//! Without a subcommand, the reply has a map for each primary:
+//!
+//! - `address`: as configured; for a Sentinel service, its `name`.
+//! - `current_address`: its current server; null while unknown.
+//! - `state`: `up`, `connecting`, `down`, `replica`, `duplicate` (of another address), `foreign` (of another set),
+//!   `quarantined`, `superseded`, `outside` (not a member) or `not_configured` (a member missing from this
+//!   configuration).
+//! - `since_ms`: the time in that state.
+//! - `server`: name and version.
+//! - `rtt_us`: the recent median round trip.
+//! - `clock_offset_ms`: the offset from the proxy's clock.
+//! - `quarantine_ms`: the remaining quarantine, unless the primary is refilled.
+//! - `last_error`: the most recent error.
+//! - `max_ttl_ms`: the value that it stores; the smallest applies.
+//! - `refill`: a refill's progress or obstacle, the grace period's state, or null.
+//! - `slot`, `shard`, `node`: on a cluster, the hash slot (else null), the shard (from 1, by lowest slot) and the
+//!   master's node ID.
+//! - `pause_ms`: for how long a majority's data loss would pause locks.
+//! - `max_ttl_note`: present only while the primaries store a higher `max_ttl_ms` than this proxy has.
+//! - `warning`: present only if the last `RPRIMARIES CHECK` found that a replica can block this Dragonfly.
+//! - `disk`: present only with `trust_disk`. It shows whether a restart would be trusted, or why not.
+//!
+//! The subcommands reply as follows:
+//!
+//! - `CHECK` reads every key and repairs locks. It returns a cause and a sentence for each obstacle. All causes but
+//!   `refill_off` and `sync_unknown` forbid a restart.
+//! - `APPLY` takes one step of `primaries apply`. It returns `changed`, `raising` (`max_ttl_ms`), `waiting`, `blocked`
+//!   or `done`, and an explanation.
+//! - `LOWER` lowers the stored `max_ttl_ms` to this proxy's. It returns `lowering`, `blocked` or `done`, and an
+//!   explanation.
+//! - `BEGIN` plans a recovery. It returns `planned`, the plan with up to ten locks that may be held, and a confirmation
+//!   code.
+//! - `BEGIN confirmation` executes the plan. It returns `begun`, or `blocked` if the plan has changed or is not needed.
+//! - `BEGIN NOW [confirmation]` also ends the set's wait. It has the same replies, and `done` if a quorum votes
+//!   already.
 
 use bytes::Bytes;
 use redlock_resp::Reply;

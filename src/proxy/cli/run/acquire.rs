@@ -1,4 +1,11 @@
 //! Acquires a lock for `run` and `lock`: watches the proxy during the wait, and names the holder of a refused lock.
+//!
+//! With several proxies, a waiting job keeps its place in the queue through their rolling restart. If its proxy fails,
+//! the job moves to another within 10 s, and queues again at the end. A job repeats its request at least every 10 s, so
+//! it leaves the queue if its host dies. If the lock is released between two of those requests, the next waiter may get
+//! it first.
+//!
+//! Without `--wait`, a wrong address fails after 5 s, or after up to 30 s if it does not answer.
 
 use std::future::pending;
 use std::os::unix::process::parent_id;

@@ -3,6 +3,9 @@
 //! A joined lock does not exclude the other jobs that have joined it, such as the parallel steps of `make -j`. So each of them also
 //! takes a *turn*: an ordinary lock, whose name is that of the joined one plus [`TURN_SUFFIX`]. Its own nested jobs join that too,
 //! and take the next.
+//!
+//! If the inherited token no longer holds the lock, the nested `run` requests the lock as usual. It exits with 64 if it
+//! needs an exclusive lock and the outer one is shared, or has `--fence` and the outer one has no fencing token.
 
 use std::env;
 use std::future::pending;

@@ -1,4 +1,8 @@
 //! Reports a held lock's renewals to `run`, and in the end releases the lock or leaves it for `--hold`.
+//!
+//! A `run` that is stopped or killed does not wait for `--hold`. The lock remains for the rest of that time, up to
+//! `max_ttl_ms`, unless it is broken. After a signal, a background process releases it on time. If that process is
+//! terminated too, as when its container stops, the lock may last up to `--ttl` longer.
 
 use std::pin::pin;
 use std::time::Duration;

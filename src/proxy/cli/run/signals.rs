@@ -1,4 +1,13 @@
 //! The signals that `run` receives on behalf of its command: where they came from, and which of them request a stop.
+//!
+//! A forwarded signal goes to the command only, and the lock stays held meanwhile.
+//!
+//! - SIGTERM, SIGINT, SIGQUIT: once the command has exited, each descendant gets SIGTERM as it is orphaned.
+//! - SIGHUP, SIGUSR1, SIGUSR2, SIGALRM: the same, if the signal kills the command.
+//! - SIGWINCH, SIGTSTP, SIGCONT: without a terminal, SIGTSTP and SIGCONT go to the command's process group.
+//!
+//! At a terminal, Ctrl-C terminates the remaining processes once the command has exited. At a terminal on macOS, `run`
+//! does not forward SIGINT, SIGQUIT, SIGTSTP or SIGWINCH: use the keys, or SIGTERM.
 
 use std::collections::VecDeque;
 use std::io;

@@ -3,6 +3,8 @@
 //!
 //! Each subcommand sends one request and exits. Nothing renews the lock in between, and the token that `lock` prints is
 //! the only state.
+//!
+//! `unlock` also exits with 70 when its own retry finds the lock already released.
 
 use std::io::{
     Write as _, {self},
