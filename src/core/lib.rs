@@ -63,6 +63,62 @@
 //!   `ChangeRules::OlderFollows`, `Canary::PreviousMembersIgnored`.
 //! - **Fencing tokens.** Assumptions: 4, 9. Code: `Fence::poll`. Canaries: `Canary::MajorityOfGrantersForTheFence`,
 //!   `Canary::RaiseCountedOnRefusers`, `Canary::NoLookBehindTheRaise`, `Canary::CountersNotCopied`.
+//!
+//! # The cases that the manual leaves out
+//!
+//! A member *refuses* a rival if its vote does not count until the validity has ended, or if the lock's key stores one
+//! of these:
+//!
+//! - the holder's record;
+//! - a token of the same owner that has replaced it;
+//! - a *blocker*, which a refill writes in place of records on which the other members disagree.
+//!
+//! That implies mutual exclusion. The quorums of two rivals share a member, which voted for one of them first. Its
+//! second vote counts only once the first holder has stopped relying on its validity, and the second validity cannot
+//! begin before that.
+//!
+//! The proof is an induction: each action of a proxy or primary keeps the invariant if it has held so far.
+//!
+//! **Share.** Readers share one key, which expires with the last of them, and cannot also store a writer's token. Each
+//! permit of a semaphore is a lock of its own.
+//!
+//! **Renew a session lock.** The renewal of a `SESSION` lock is an extension that the proxy sends for the holder. A
+//! proxy can pause unnoticed, so the holder relies only on a validity that it was told, and never on an open
+//! connection.
+//!
+//! **Take over.** A request with the holder's `OWNER` replaces that token atomically, and keeps the later expiry, so
+//! the member refuses rivals throughout. It compares the whole token, so a delayed take-over cannot overwrite the
+//! owner's next grant.
+//!
+//! **Reclaim.** A member in its grace period votes for no acquisition, but stores a lost record again for its holder.
+//! That vote counts only until the holder's previous validity ends. The member may have voted for a rival before its
+//! loss. But the grace period begins only when no round can still count a lost vote, so that rival's validity has
+//! already begun, or never will. By the induction, it does not overlap the holder's previous validity, which is still
+//! running. So no rival relies on this member.
+//!
+//! **Change an adopted lock.** Each acquisition has a unique ID, and every change is a Paxos proposal on that ID's
+//! records. So a delayed change cannot touch the next holder, even one with the same value. The records cover the whole
+//! ttl from when the proxy sends the reply. Only the holder can shorten them, by setting a shorter ttl.
+//!
+//! **Release an adopted lock.** Re-entrant lock code presents the same value again after its release, so the release of
+//! an adopted lock must be final. Each delete therefore also writes a *tombstone*, a key that shows that this grant has
+//! ended. The release is answered only once a quorum has one. Those members refuse copies of the record, a refill
+//! copies their tombstones, and each tombstone outlasts all records of the grant. So the grant is never on a quorum
+//! again. A delayed release ends only a grant that is older than it.
+//!
+//! **Withdraw.** The proxy *withdraws* an attempt that has failed, or whose grant was never delivered, by deleting its
+//! records. No client relies on those. Each attempt has a new token, so a late withdrawal cannot hit a retry. A
+//! take-over is withdrawn only if every member has refused it, since its records may have replaced those on which the
+//! owner still relies.
+//!
+//! **Wait out the quarantine.** A reclaim may have granted a validity after the loss, but it has stored its record.
+//! Under Sentinel or a host name, a replaced server may go on voting. A proxy stops counting those votes within 5 s,
+//! and the quarantine is that much longer.
+//!
+//! **A paused clock.** A proxy whose clock stands still, as in a paused virtual machine, is outside assumption 3. Its
+//! waits only get longer, and its clients count each validity on their own clocks. But it can count a vote that is
+//! older than the limit of 5 s, on which the arguments for reclaims and repairs rest. For such a proxy they are only
+//! tested, in the simulation. It also cannot tell that a connected client's release was delayed.
 
 #![cfg_attr(not(test), no_std)]
 

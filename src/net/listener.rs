@@ -8,6 +8,9 @@
 //! A killed process leaves its Unix socket file behind. The file is replaced if no process is listening on it. A file
 //! that is in use is replaced only if the address is configured as shared. On close, the file is removed unless another
 //! socket has replaced it.
+//!
+//! With `reuse_port` on recent kernels, a proxy that stops needs `CAP_NET_ADMIN` to hold new connections off. Without
+//! it, one that arrives just then may be reset.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;

@@ -6,6 +6,10 @@
 //!
 //! A lookup cannot be cancelled, and may hang for much longer. Each name therefore has its own limit on lookups in
 //! flight, and shares no threads with other names.
+//!
+//! The static binary of the release archive resolves names by `/etc/hosts` and DNS only, asks all name servers
+//! concurrently, and accepts the first "no such name". It adds no `search` domain to a name with `ndots` dots or more,
+//! such as `redis.prod`.
 
 use std::collections::BTreeMap;
 use std::io;

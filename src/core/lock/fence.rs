@@ -37,6 +37,13 @@
 //! accept b before or during the lifetime of A's record. If a majority *of the granting primaries* were enough, the two
 //! sets of acceptances need not overlap: with five primaries, A is granted by 1, 2, 3 and accepted by 1 and 2, and B is
 //! granted by 3, 4, 5. Without the read, a grant that was taken over could end up with the larger number.
+//!
+//! # Changes of the members
+//!
+//! Quorums still overlap after one change of the members, and an added member gets the counters by its refill. A
+//! removal copies nothing. So after two removals, the remaining members may lack the last number of a lock that was not
+//! taken in between. The next one then comes from their clocks, which have had the wait after a removal, at least
+//! `max_ttl_ms`, to pass it.
 
 use core::time::Duration;
 

@@ -26,6 +26,12 @@
 //! is written only after the longest round, so any validity that it protects has begun. That quorum includes one of the
 //! validity's granters, so the record is the holder's own. A member in its grace period does not count, since its
 //! record may be older.
+//!
+//! A repair deletes its copies only on proof of a release: no quorum has the lock, and a member that was seen with it
+//! lacks it before it can have expired. A majority's absence alone proves nothing. The members are read at different
+//! moments, between which another proxy may repair and renew the lock. And after a member's removal or a failed
+//! take-over, the remaining records may be all that refuses a rival. That is also why a lost session lock is left to
+//! expire.
 
 use alloc::vec::Vec;
 use core::time::Duration;

@@ -25,6 +25,31 @@
 //!   set. It may restore that list for `members_memory_ms`.
 //! - Two primaries are removed concurrently from a set of even size, and half of the primaries lose their data before
 //!   the first removal takes effect.
+//!
+//! # Why a change keeps locks exclusive
+//!
+//! A change adds one member, removes one, or does both, and voids the rounds in flight. Every new quorum then has a
+//! granter of each earlier validity, or has the added member. That member counts as having lost its data, and its
+//! recovery begins only once the previous members can form no quorum.
+//!
+//! After two changes, quorums need not overlap. So the next change waits until no proxy can restore the previous list,
+//! and that list's locks have expired or been copied. Until then, a refill reads enough members of both lists.
+//!
+//! # The waits
+//!
+//! Each proxy times these separately. The ten minutes are `members_memory_ms`.
+//!
+//! - An added member's first vote waits for its refill, or else `max_ttl_ms`.
+//! - A one-step replacement's first vote waits for ten minutes, then its refill.
+//! - So does the newest member's vote, if it lost its data before a running proxy saw it join.
+//! - A change after an addition waits for ten minutes, and the new member's vote.
+//! - A change after a removal waits for ten minutes or `max_ttl_ms`, whichever is longer.
+//! - A change through a proxy that missed the previous change waits as after a removal, counted from that proxy's
+//!   start.
+//!
+//! # The stored ballot
+//!
+//! A ballot is `<round>.<proposer>`, where the proposer is 16 hex digits. The accepted record has no `=`.
 
 use alloc::format;
 use alloc::vec;

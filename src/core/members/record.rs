@@ -4,6 +4,9 @@
 //! this generation, which is given the record only once the previous members can no longer form a quorum. In each
 //! member's copy, an `=` prefix marks its own name, so that proxies that reach it under another address can identify
 //! it.
+//!
+//! To reset a set, stop all proxies, delete `redlock-proxy:marker`, `redlock-proxy:members` and `redlock-proxy:change`
+//! on every primary, and start the proxies. Held locks are kept, and new ones wait for `max_ttl_ms`.
 
 use alloc::borrow::ToOwned;
 use alloc::format;

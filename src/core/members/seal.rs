@@ -5,6 +5,14 @@
 //!
 //! A server that syncs every write may always have a seal. One that writes a snapshot at shutdown may have one only while
 //! the snapshot on its disk has none, or it would come back from a crash with an outdated seal.
+//!
+//! | state | meaning |
+//! |---|---|
+//! | `log` | The server syncs every write |
+//! | `saved:<id>` | It saves only at shutdown. Its latest snapshot has this ID, and contains no valid seal |
+//! | `loaded:log`, `loaded:saved` | It has restarted with a valid seal, and its settings have not been checked since |
+//! | `void:<id>` | The proxy with this ID is replacing the snapshot. After a restart, this seal proves nothing |
+//! | `void:18446744073709551615` | Void until another set on the same server has replaced the snapshot too |
 
 use alloc::format;
 use alloc::string::String;

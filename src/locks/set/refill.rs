@@ -35,6 +35,21 @@
 //! - Each refill may delay a lock's expiry by `clock_drift_factor` of its remaining time. So that repeated refills do
 //!   not prolong it indefinitely, that never raises the time above about `max_ttl_ms`, or above two days if the
 //!   original already has more.
+//!
+//! # Why a refill is safe
+//!
+//! The refilled member, P, needs a record only for a validity of which it was a granter before its loss. The *sources*,
+//! the members that the refill reads, are sound. They are a majority of all members, or the other member of two. So at
+//! least one source, S, is a granter too. S stores P's new incarnation before it is read, which leaves two cases:
+//!
+//! - S voted before it stored the incarnation. By the induction it refuses rivals until the validity ends. It is sound,
+//!   so it does so by a record, which every read finds. P gets a copy or a blocker that lasts as long.
+//! - S voted afterwards. Its reply reveals P's loss, which voids the round, so no such validity exists. If S has lost
+//!   its own data in between, it has either learned P's incarnation again from a majority, or waited out that validity.
+//!
+//! The same two cases cover a replaced server that keeps voting for P. They also show that P may delete a record whose
+//! owner no source has. Every write to P first compares its marker, so a paused proxy cannot write after the refill has
+//! ended, or after another loss.
 
 mod calls;
 mod census;

@@ -14,6 +14,14 @@
 //! | `scripts` | pattern | Has the others ask their clients for its unseen scripts |
 //! | `upstream` | an [`UpstreamIdentity`] | Precedes `findings` |
 //! | `findings` | those | The answer, with the question's ID |
+//!
+//! Tags are separated by commas. Each is a letter and 16 hex digits of a digest: `a` for a pattern in `adopt`, `p` for
+//! one in `adopt_pending`, `g` for a pending one that is no longer relayed, and `u` for the upstream. The tag
+//! `s0000000000000001` shows that the sender writes shadows.
+//!
+//! The content of `upstream` is `<name> <database> <replication ID>`. That of `findings` is
+//! `<switched> <causes> <databases> <failure>`, where `<switched>` is `true` or `false`, and commas separate the items
+//! of the lists.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -10,6 +10,10 @@
 //! Of several reports, the one with the highest cluster epoch wins. Dragonfly has no epochs, so there the majority
 //! wins. A slot that is found on another server, or on a shard that has evicted any key, counts as having lost its
 //! data.
+//!
+//! A slot does not vote during a failover, migration or eviction, and is refilled afterwards. Locking continues, except
+//! during `CLUSTERDOWN` and for a few requests that must be retried. If two of three slots are affected within about a
+//! second, even by an atomic migration, new locks wait for `max_ttl_ms`.
 
 mod advice;
 pub(crate) mod search;

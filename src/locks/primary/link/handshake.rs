@@ -8,6 +8,27 @@
 //! of a busy proxy is slow.
 //!
 //! This module also has the permission checks, and ends the link's previous connections.
+//!
+//! # Permissions
+//!
+//! The proxy's user on the primaries needs these commands. The ACL category `@string` covers `set`, `get`, `mget`,
+//! `strlen`, `delex` and `delifeq`.
+//!
+//! - `info`, `time`, `client`, `eval`, `evalsha`, `set`, `get`, `del`: voting. RPRIMARIES and NOQUORUM name a missing
+//!   one.
+//! - `pttl`, `pexpire`: extensions.
+//! - `scan`: RLOCKS and refills.
+//! - `strlen`: refills, which otherwise read large values whole.
+//! - `mget`: speed of locks and refills. Without it, one RINSPECT, RBREAK or PERMITS takes up to a thousand commands.
+//! - the channel, `publish`, `subscribe`: notices. Without them, waiters wake up to a second late.
+//! - `zadd` to `zscore`: SHARED.
+//! - `delifeq`, `delex` (optional): cheaper releases.
+//! - `role`, `script` (optional): the fallbacks are `INFO`, and sending a script with its first call.
+//! - `config` (`GET`) (optional): verifying that `quarantine: off` is safe.
+//! - `config` (`GET`), `save`, `bgrewriteaof`: `trust_disk`.
+//! - `select`: a database other than 0.
+//!
+//! The manual's ACL rules refuse none of the proxy's commands, so an operator can alert on `ACL LOG`.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

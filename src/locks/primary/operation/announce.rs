@@ -2,6 +2,27 @@
 //!
 //! A lost notice adds latency but never affects safety. So the reply is not awaited, and cancellation needs no cleanup.
 //! The notice of a release is sent right after the release itself, through [`Release::notice`](super::Release::notice).
+//!
+//! # Format
+//!
+//! A notice is `1 <kind> <sender> <lock>`. The sender is a proxy's random ID, in 16 hex digits. The lock's name may
+//! contain any bytes. Unknown versions and kinds are ignored. `1 batch ` is followed by several notices, each after its
+//! length in bytes and a space. Numbers within a kind are hexadecimal.
+//!
+//! - `released`: the lock was deleted on this primary. It is sent only if another proxy has had waiters in the last 5 s
+//!   and may be next.
+//! - `broken`: a lock has ended that another proxy may be renewing.
+//! - `queue:<content>;@<set>`: the sender's waiters, as a [`QueueNotice`].
+//! - `alive:<sequence>,<time>,<resent at>;@<set>`: the sender's `queue` notices still hold. The last field is when it
+//!   last began to repeat them all.
+//! - `resend:<sender>`: asks that proxy to repeat its `queue` notices.
+//! - `is-granted:<hash>` asks whether the `RMLOCK` whose token has this hash was granted, and `granted:<hash>` answers
+//!   that it was.
+//! - `adoption`: a message about adoption takes the place of the lock.
+//! - `waiting`, `kept-out`, `let-in`: sent by 0.9.0, and ignored.
+//!
+//! Pub/sub ignores databases, so `<set>` is a hash of `set_name` and the database, and other sets ignore the notice. A
+//! notice may lack `;@<set>`.
 
 use std::fmt::{self, Write};
 

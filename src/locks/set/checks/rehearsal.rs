@@ -1,4 +1,7 @@
 //! Rehearses a restart: tries the commands, connections and reads that it would need, and changes nothing.
+//!
+//! A rehearsal cannot know the settings with which a server will come back, or that another proxy uses a primary as its
+//! upstream. For `shared_host`, hosts are compared as written, and a set on one loopback address is exempt.
 
 use std::sync::{Arc, Mutex};
 

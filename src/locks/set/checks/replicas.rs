@@ -2,6 +2,10 @@
 //!
 //! Dragonfly blocks all writes for `replication_timeout` once a replica is 1 MB behind. All members get the same writes, so
 //! one silent host can block a majority at once.
+//!
+//! Dragonfly blocks all writes for `--replication_timeout` milliseconds once a replica is 1 MB behind, by default for
+//! 30 s. So one silent host with the replicas of two primaries stops all locks. The timeout also ends a full sync that
+//! stalls, but does not limit its duration.
 
 use std::sync::atomic::Ordering;
 

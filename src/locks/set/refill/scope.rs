@@ -3,6 +3,12 @@
 //! Primaries may also hold an application's keys, and the shape of a value proves nothing: a SHA-1 digest looks like a
 //! token, and a Redlock library's lock looks like any short-lived string. By default a refill therefore needs evidence
 //! for every key.
+//!
+//! Two kinds of application data are still mistaken for locks, and may be copied or deleted:
+//!
+//! - A real token that is stored as an expiring key's whole value.
+//! - An expiring value of 40 hex digits that passes the checksum by chance, which happens once in 2³². If the digits
+//!   are in upper case and follow a colon, the chance is one in 2²⁰, because only `BA110` has to match.
 
 use std::time::Duration;
 

@@ -8,6 +8,23 @@
 //! The two processes exchange one-line messages (`Order` and `Report`) over a socket that is the keeper's standard
 //! input and output. `run` first sends its standard streams, for the command to use, and then its own command line.
 //! That way the options are defined only once, and no password appears in the process list that was not already there.
+//!
+//! # Timing
+//!
+//! Times count from when the last successful request was sent. After a long wait, `run` renews the lock before it
+//! starts the job.
+//!
+//! - The renewal comes after a third of the ttl, or halfway to SIGTERM if that is sooner.
+//! - Retries go to each proxy at least 24 times per ttl. A late reply to any of them counts. A proxy that confirms
+//!   receipt, and is waiting for its primaries, gets half of the remaining time.
+//! - SIGTERM comes `--grace` before SIGKILL.
+//! - SIGKILL comes 200 ms before the validity ends, or a tenth of the ttl if that is less.
+//!
+//! A reply has the validity that is left, so slow primaries shorten it by their delay. `run` keeps its lock while that
+//! delay is below 5 s, and below a third of the time to SIGTERM.
+//!
+//! A waiting `run` probes its proxy on a second connection, also through a balancer, and leaves a failed one within a
+//! third of the ttl, at most 10 s.
 
 use std::ffi::OsString;
 use std::io;
