@@ -5,7 +5,7 @@
 #       static_configs:
 #         - targets: ["10.0.0.21:9379", "10.0.0.22:9379"]  # admin.listen of each proxy
 #
-# docs/monitoring.md has the remedy for each alert. `promtool test rules alerts_test.yaml` tests the rules.
+# docs/monitoring.md has the remedies not given here. `promtool test rules alerts_test.yaml` tests the rules.
 groups:
   - name: redlock-proxy
     rules:

@@ -3,6 +3,12 @@
 //! Those keys are on the upstream, which cannot take part in the decision about the lock. The writes are therefore
 //! collected while the script is evaluated, and sent once the lock has changed. They may be late or lost, which costs
 //! a waiter only time. A script that saves data is refused.
+//!
+//! A script may `PUBLISH`. If it leaves the lock free, it may also push a *signal* to a list: `1`, or a string literal
+//! of the script. It must delete that list or trim it to one element, and may give it an expiry.
+//!
+//! These writes are sent before the client's next command, and are not retried. A script is rejected if it uses their
+//! replies, reads another key, writes a second adopted key, or writes after `SELECT`.
 
 use bytes::Bytes;
 use redlock_resp::glob::PatternSet;

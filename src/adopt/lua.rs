@@ -6,6 +6,25 @@
 //! that only Dragonfly (Lua 5.4) accepts are supported as well.
 //!
 //! The parser is our own because its depth has to be bounded, and `deny.toml` does not allow the licence of `full_moon`.
+//!
+//! # The subset
+//!
+//! - Statements: `local`, assignment, `if`, `do`, numeric `for`, `for … in` with `ipairs` or `pairs` over a list,
+//!   `break`, `return` and `local function`. There is no `...`.
+//! - Values: `nil`, booleans, numbers, strings, and tables that are lists without gaps or have string keys.
+//! - Operators: all of Lua 5.1, and `//`.
+//! - Globals: `KEYS`, `ARGV`, `assert`, `error`, `pcall` (also of an anonymous function), `tonumber`, `tostring`,
+//!   `type` and `unpack`.
+//! - `redis` or `server`: `call`, `pcall`, `error_reply`, `status_reply`, `replicate_commands`, `log` (which logs
+//!   nothing) and its levels.
+//! - `string`: `format`, `len`, `lower`, `sub` and `upper`, also as methods. As on Dragonfly, `%s` formats `nil` and
+//!   booleans.
+//! - `table`: `concat`, `getn`, `insert` at the end, and `unpack`.
+//! - `math`: `abs`, `ceil`, `floor`, `max` and `min`. `cjson`: `decode`.
+//! - The first line may be `#!lua`, with the `flags=` of Redis 7.
+//! - Commands: those on the lock, `TIME`, `SELECT`, `PUBLISH` (which returns 0), and a signal to waiters. A script may
+//!   select only its connection's database, unless `adopt_shadows` is false.
+//! - Limits: 16 kB of text, 10,000 steps, 64 levels of nesting, and 200 locals in scope.
 
 mod commands;
 mod evaluator;

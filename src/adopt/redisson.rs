@@ -1,5 +1,13 @@
 //! What the proxy knows about Redisson: the names that accompany a lock, the lock types that cannot be adopted, and the
 //! watchdog's scripts. Its other scripts are evaluated like any lock code.
+//!
+//! | refused at its first call | use instead |
+//! |---|---|
+//! | `RFencedLock` | `RLOCK … FENCE` |
+//! | `RReadWriteLock` | `RLOCK … SHARED` |
+//! | fair locks | `getLock`, or `RLOCK … WAIT` |
+//! | `getMultiLock(group, values)` | `getMultiLock` over one `getLock` for each value |
+//! | semaphores | `RLOCK … PERMITS` |
 
 use bytes::Bytes;
 use redlock_resp::{CommandError, NextWord, Words};

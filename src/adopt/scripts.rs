@@ -1,5 +1,22 @@
 //! Resolves script digests, from the cache of texts that clients have sent or from the `adopt_scripts` setting. Also
 //! detects lock code among relayed requests, so that operators can see which keys could be adopted.
+//!
+//! A proxy remembers its last 1,024 scripts until it restarts. Proxies pass scripts to each other if they may publish
+//! on the primaries.
+//!
+//! # Declaring a script
+//!
+//! If the proxy cannot evaluate a script, or never sees its text, declare what it does by its SHA-1: `adopt_scripts:
+//! ["8a3e…1d2c extend value ttl_ms -> 1 0 0"]`. The operation applies to the script's one adopted key, and its other
+//! keys are untouched. A script on a hash lock cannot be declared.
+//!
+//! - The operation follows the digest. `acquire` takes a free lock. `hold` does the same, and also extends a lock that
+//!   already has the caller's value. `release`, `look` (read only), `extend` and `renew` apply only if the lock has the
+//!   caller's value. `renew` is like `extend`, but ignores a ttl below 1.
+//! - The arguments are the script's `ARGV`, in order: `value`, `ttl_ms`, `ttl_s`, or `_` for an ignored argument.
+//! - The replies follow `->`: one for success, one for a lock that another client holds, and one for a free lock (not
+//!   for `acquire` and `hold`). Each is `nil`, `OK`, a number, `!ERROR`, `pttl`, `ttl`, `value`, or a list such as
+//!   `[1:pttl]`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};

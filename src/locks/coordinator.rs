@@ -8,6 +8,10 @@
 //!
 //! `acquire`, `extend`, `release` and `inspect` implement the commands. Clients that wait for a lock join its
 //! queue, which spans all proxies (`waiting`). `keeping` keeps held locks alive.
+//!
+//! An uncontended `RLOCK`, `RMLOCK`, extension or release takes one round trip to the primaries, as does `RINSPECT` of
+//! an exclusive lock. `PERMITS` takes two, or up to three with `OWNER`, and a take-over three. If the fastest primaries
+//! disagree, a request waits for the others, for up to `node_timeout_ms`.
 
 pub(crate) mod acquire;
 mod admission;

@@ -12,6 +12,45 @@
 //! | `marks`, `claims` | Keep other facts about a pattern on the primaries |
 //! | `rehearsals`, `report` | Serve `adopt switch` |
 //! | `warnings` | Counts and logs |
+//!
+//! # Differences from one Redis server
+//!
+//! The manual has the main ones. These are rarer:
+//!
+//! - The reply to a refused acquisition may show the ttl or value of another that is in flight, even if that fails too.
+//! - A command that returns `TRYAGAIN` takes effect once or not at all, and a release may do so after the reply.
+//! - A lock lasts at least its ttl. Unless the primaries stall, it outlasts that by at most the allowance for clock
+//!   drift, plus 50 ms or three round trips.
+//! - Replies of the primaries count until they are 5 s late, and the lock is extended to make up for the delay. Unless
+//!   `max_ttl_ms` is 10 s above the ttl, a delay of over 500 ms may fail the command.
+//! - Without a quorum, a renewal or release is retried for the lock's last ttl if this proxy set it, and otherwise for
+//!   `max_ttl_ms`. An acquisition or read is retried for 10 s, if the primaries are silent rather than down. Once the
+//!   quorum has been gone for 10 s, a command with others behind it returns `TRYAGAIN`, and a release goes on in the
+//!   background.
+//! - On full Dragonfly primaries, extensions, releases and some reads return `TRYAGAIN` until the lock expires. Redis
+//!   and Valkey refuse only new locks.
+//! - A value must not begin with `\0hash\0`. Keys are limited to `limits.key_bytes`, and any request with several keys
+//!   to `limits.request_bytes`.
+//! - `FLUSHALL` deletes only the shadows. To clear leftover locks, list them with `RLOCKS MATCH`, and `DEL` each.
+//! - A module's command is rejected if its first argument matches a pattern. Otherwise it is relayed at any size, and
+//!   neither sees nor changes a lock.
+//! - A transaction that watches a lock must not watch or change any other key. It may `PUBLISH`, which returns 0. If
+//!   the key was free at `WATCH`, an `EXEC` more than `max_ttl_ms` later returns `TRYAGAIN`.
+//! - In a transaction with data commands, taking a lock discards the whole transaction, and overwriting one gets an
+//!   error.
+//! - After a slow take or renewal, another proxy's `PTTL` may briefly exceed the requested ttl. After the lock was
+//!   copied to a primary, it may be 1 % and two round trips too low.
+//! - A script that fails to take a hash lock sees a `PTTL` of 20 to 1,000 ms, so that the waiter soon tries again. Each
+//!   such attempt can take up to 100 ms.
+//! - A shadow may outlast its lock. While a command runs, and after a proxy's crash, its `PTTL` is `max_ttl_ms` plus 10
+//!   s, for which a Redisson waiter that bypasses the proxy may sleep.
+//! - A database keeps a pattern until twice `max_ttl_ms` after its last lock. A lock in another database gets an error
+//!   while the first holds the same name.
+//! - Without the upstream, a pattern that may have locks there fails all commands except a successful release. A lock
+//!   without an expiry that was seen there counts for a day. A connected user of the upstream keeps the locks that this
+//!   proxy has seen it change, or the whole pattern if its ACL matches the pattern's text.
+//! - With `adopt_shadows: false`, a lock without an expiry is refused.
+//! - Without the upstream's password, its cluster mode is detected only at a client's first `CLUSTER` command.
 
 mod claims;
 pub(crate) mod guard;

@@ -1,5 +1,8 @@
 //! Warns of certificates before they expire. Open connections outlive a certificate, so nothing else would notice it
 //! until a restart, when all new connections fail.
+//!
+//! The warning begins in a certificate's last 14 days, or in the last fifth of its lifetime if that is shorter.
+//! Servers' certificates are checked hourly. CAs are not covered.
 
 use std::collections::HashMap;
 use std::sync::Arc;

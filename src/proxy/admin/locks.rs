@@ -1,6 +1,9 @@
 //! `/locks?FILTER`: the held locks as JSON, for the status page. It is not a stable interface, and contains no token.
 //!
 //! It is apart from `/state` because it queries the primaries, and the rest of the page must not wait for them.
+//!
+//! Each request lists up to 200 holders, and examines up to 100,000 keys for up to 2 s. It reads the locks with waiters
+//! first. To find any other lock among many, type its whole name into the filter.
 
 use std::sync::Arc;
 

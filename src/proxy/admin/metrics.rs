@@ -2,6 +2,10 @@
 //!
 //! A metric's name is `redlock_proxy_` followed by its INFO field name. Label cardinality is bounded whatever clients
 //! do: labels name a primary, a state, a reason or a configured pattern, never a key or a client.
+//!
+//! The latency histograms include multi-key and adopted locks, but neither waits nor commands queued on the same key.
+//! `restart_obstacle` omits the causes `unrepaired` and `other_proxy`. It is checked every 30 s, or less often if that
+//! would take over 1 % of the proxy's time.
 
 use std::fmt;
 use std::sync::Arc;

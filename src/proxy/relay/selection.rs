@@ -6,6 +6,10 @@
 //!
 //! An unreachable server stays the upstream until another is found: it may only be slow, and a connecting client
 //! detects an outage by itself.
+//!
+//! The query runs every `probe_interval_ms`, and immediately after a lost connection, a `READONLY` error or a
+//! sentinel's announcement. If no server is a primary, the upstream counts as unreachable. If sentinels disagree, the
+//! newest configuration epoch wins, and if none answers, the last known primary stays in use.
 
 use std::future::{pending, poll_fn};
 use std::io;

@@ -9,6 +9,11 @@
 //!
 //! As in Redis, a refused client gets `DENIED` and is disconnected, and an admitted one stays so. The error answers the
 //! first request, because some libraries discard a reply that they have not asked for.
+//!
+//! Each probe costs the upstream a connection and a `NOAUTH` error. An upstream whose `default` user has `nopass`
+//! counts as having no password, whatever that user's rights; `ACL SETUSER default off` serves named users only. If
+//! `default` may run neither `ECHO` nor `GET`, clients need another user to take locks, and a `locks_only` address
+//! refuses them. On Dragonfly, a `GET` that is restricted to some keys counts as missing.
 
 use redlock_net::Peer;
 use redlock_resp::Reply;

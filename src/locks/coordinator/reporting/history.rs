@@ -3,6 +3,9 @@
 //! A holder may renew and release through any proxy, and a proxy may be killed, so no proxy is sure to see the end of a
 //! hold. Every line therefore has `until_ms`, the time by which the hold ends unless a later line says otherwise. A
 //! renewal is logged only if it passes that time, and then moves it well ahead, or if it shortens an adopted lock.
+//!
+//! A `renew` line's `until_ms` is a minute to an hour after its `expires_ms`. A proxy that stops logs the exact expiry
+//! in both fields.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};

@@ -7,6 +7,10 @@
 //!
 //! The table is on the hot path. It is keyed by a 64-bit hash and stores no names or tokens, so an entry needs no
 //! allocation. It has no timers either: expired entries are swept when the metrics are read or the table is full.
+//!
+//! Each key of an `RMLOCK`, each reader and each permit counts as one lock. The table tracks about 100,000, in under 10
+//! MB. The corrected count of expiries is too high while a lock that another proxy will release is still held, and too
+//! low after a proxy's restart or with untracked grants.
 
 use std::array;
 use std::collections::HashMap;

@@ -1,4 +1,8 @@
 //! `redlock-proxy adopt list`: the locks that a proxy has relayed, and the settings that would adopt them.
+//!
+//! `ADOPTABLE` is `yes` for keys that look like locks, by their names or by how they are released and renewed. It is
+//! `no` for keys that get unsupported code or data commands, and `unknown` for those that may be either, whose pattern
+//! is commented out. The operator must check that each pattern matches only locks, and all of their names.
 
 use std::io;
 

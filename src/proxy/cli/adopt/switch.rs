@@ -1,4 +1,25 @@
 //! `redlock-proxy adopt switch` and `adopt clear`.
+//!
+//! Every proxy must have the pattern, and a quorum that can grant. Each also reports what it has seen since its start.
+//! The switch is refused, with a remedy, for the following causes, unless `--accept CAUSE` is passed:
+//!
+//! | cause | after the switch |
+//! |---|---|
+//! | `ttl` | A lock or an extension above `max_ttl_ms` fails |
+//! | `expiry` | A lock without an expiry fails, unless `SETNX` takes it |
+//! | `code` | Other code fails, such as a data command, a large value or a script on two locks |
+//! | `scripts` | A script whose text the proxy has not seen gets `NOSCRIPT`, and may then be refused |
+//! | `writes` | A script that saves data fails |
+//! | `events` | A subscriber gets the keyspace events of the shadows, which are not those of the locks |
+//! | `rights` | A user without the right `lock` gets `NOPERM` |
+//! | `cluster` | Cluster clients no longer find the upstream's nodes through the proxy |
+//! | `upstream` | Another application's locks move too. Accept this if it only has another address of the upstream |
+//! | `databases` | The pattern has locks in two databases, and those of one stay on the upstream |
+//! | `unchecked` | Unknown: a proxy has not answered |
+//!
+//! To get a script's text on Redis and Valkey, each proxy answers one call of it with `NOSCRIPT` after the
+//! confirmation. On Dragonfly, the command reads up to 512 scripts from the server instead; `SCRIPT FLUSH` can deadlock
+//! that server.
 
 use std::io;
 

@@ -12,6 +12,11 @@
 //! reply cannot be mistaken for another.
 //!
 //! Does no I/O: commands and replies go in, and the caller queries what it may do next.
+//!
+//! A lock command is rejected in a transaction, whose `EXEC` then returns `EXECABORT`, in a RESP2 subscription, and
+//! after `MONITOR`, `SYNC` or `PSYNC`. Under `CLIENT REPLY OFF` or `SKIP`, it is not run. If the proxy authenticates
+//! the client or logs in to the upstream, any command after `MONITOR`, `SYNC` or `PSYNC` closes the connection, except
+//! `REPLCONF`, `PING`, `ECHO` and `QUIT`.
 
 use std::collections::VecDeque;
 
