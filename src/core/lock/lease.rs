@@ -155,6 +155,11 @@ impl Lease {
         (self.state == LeaseState::Active).then_some(at)
     }
 
+    /// Limits the ttl of all later renewals, since `max_ttl_ms` may have been lowered.
+    pub fn limit_ttl(&mut self, max_ttl: Ttl) {
+        self.ttl = self.ttl.min(max_ttl);
+    }
+
     /// Starts a renewal, and returns the ttl to request.
     pub fn begin_renewal(&mut self, now: Moment) -> Ttl {
         debug_assert!(self.is_alive(), "invariant 14: a lost or released lock is not renewed");

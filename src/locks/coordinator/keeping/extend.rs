@@ -347,8 +347,6 @@ impl Coordinator {
             Retry::Wait(within) => (Some(within), None),
         };
         let submit = |pass| {
-            // The command may have been parsed before the set's limit was known.
-            let ttl = self.set.max_ttl().map_or(ttl, |max_ttl| max_ttl.min(ttl));
             let timeout = self.round_timeout(ttl, within.map(|within| within.deadline));
             self.submit_round((resource.clone(), token.clone()), ttl, timeout, valid_until, pass)
         };
@@ -510,6 +508,8 @@ impl Coordinator {
         deadline: Option<Moment>,
         pass: Pass,
     ) -> ExtendRound {
+        // The ttl may have been chosen before the set's limit was known or lowered.
+        let ttl = self.set.max_ttl().map_or(ttl, |max_ttl| max_ttl.min(ttl));
         let now = self.clock.now();
         let extending = |quorum| Extending {
             votes: ExtendTally::new(quorum),
