@@ -161,6 +161,11 @@ impl Idle {
         self.drain_deadline_at.is_some()
     }
 
+    /// Returns when the drain ends, or the present time if there is none.
+    pub(super) fn drain_deadline(&self) -> Instant {
+        self.drain_deadline_at.unwrap_or_else(Instant::now)
+    }
+
     /// Whether the holder of a plain lock may still stay connected.
     pub(super) fn allows_holding(&self) -> bool {
         self.holds_until.is_none_or(|until| Instant::now() < until)

@@ -133,6 +133,38 @@ async fn blocked_clients_are_closed_early_and_without_a_null() {
     }
 }
 
+#[tokio::test]
+async fn a_blocked_client_is_unblocked_with_its_own_password() {
+    let options_of_upstream = ServerOptions { password: Some("secret".into()), ..ServerOptions::default() };
+    let upstream = Server::start(Kind::Redis, options_of_upstream).await;
+    let options = options(shared(Kind::any(), 3).await.addresses(), &upstream.address());
+    let proxy = Proxy::start(PROXY, options.set("shutdown_grace_ms", 300_000)).await;
+    let mut worker = proxy.connect().await;
+    assert_eq!(worker.call(&["AUTH", "secret"]).await, Value::ok());
+    worker.send(&["BLPOP", "jobs", "0"]).await;
+    eventually(async || upstream.info("blocked_clients").await.as_deref() == Some("1"), "it to wait").await;
+
+    proxy.terminate();
+    worker.expect_eof().await;
+    ended(&proxy).await;
+    assert_eq!(upstream.calls("client|unblock").await, 1);
+}
+
+#[tokio::test]
+async fn a_client_that_may_not_be_unblocked_still_gets_its_element() {
+    let (upstream, proxy) = upstream_and_proxy(Kind::Redis, 300_000).await;
+    assert_eq!(upstream.command(&["ACL", "SETUSER", "default", "-client|unblock"]).await, Value::ok());
+    let mut worker = blocked(&proxy, &upstream, "jobs").await;
+
+    proxy.terminate();
+    proxy.wait_for_log("the upstream refuses CLIENT UNBLOCK").await;
+    assert!(worker.is_quiet_for(Duration::from_millis(300)).await);
+    upstream.command(&["RPUSH", "jobs", "job"]).await;
+    assert_eq!(worker.read_reply().await.items()[1].text(), "job");
+    worker.expect_eof().await;
+    ended(&proxy).await;
+}
+
 /// Elements arrive at about the time at which the workers are closed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_element_is_lost_while_blocked_clients_are_closed() {

@@ -13,6 +13,8 @@
 //! element that it has just popped. If it has popped none, its client is closed without a reply, as by a server that stops. A
 //! null would claim that its timeout has passed, although it may have none.
 //!
+//! If the upstream does not let the proxy send that command, the blocked one gets until the drain's deadline to end by itself.
+//!
 //! Dragonfly lacks that command, so its connection is half-closed. It then drops an element that it has just popped only if another
 //! request is queued behind. Holding such requests back in the proxy would be worse: it hides a client's EOF, and cuts its pipeline.
 
@@ -24,7 +26,7 @@ use bytes::{Buf, BytesMut};
 use redlock_net::{Conversation, Transport, is_temporary};
 use redlock_resp::{Answer, Reply};
 use tokio::io::Interest;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::barrier::{BackgroundRequest, ClientId};
 use super::lines::WaitMark;
@@ -34,6 +36,7 @@ use super::{
 use crate::command::{LockCommand, printable};
 use crate::config::UpstreamDown;
 use crate::limits::{ABANDONED_COMMANDS, LINGERING_CLOSE, READ_AHEAD_BYTES, REASON_BYTES, UNBLOCK_RETRY};
+use crate::relay::Credentials;
 use crate::relay::client::mode::{ConnectionState, Mode, ReplyPreview};
 use crate::relay::{ConnectOptions, Opened, Upstreams};
 use crate::router::Route;
@@ -379,27 +382,50 @@ pub(crate) struct Unblocker {
     has_warned: AtomicBool,
 }
 
+/// The upstream's response to `CLIENT UNBLOCK`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unblocked {
+    /// It was run, whether or not the client was blocked.
+    Accepted,
+    /// The server lacks the command, as Dragonfly does.
+    Unsupported,
+    /// It was denied, or not answered.
+    Failed,
+}
+
 impl Unblocker {
-    /// Sends `CLIENT UNBLOCK id` to the upstream. Returns whether the upstream accepted the command, regardless of
-    /// whether the client `id` was blocked.
-    async fn unblock(&self, upstreams: Arc<Upstreams>, id: u64) -> bool {
-        let Ok(Opened { line, .. }) = upstreams.share(ConnectOptions::default()).await else { return false };
-        let mut server = Conversation::new(line, READ_AHEAD_BYTES, 1);
-        match server.ask(&[b"CLIENT", b"UNBLOCK", id.to_string().as_bytes(), b"ERROR"]).await {
-            Ok(Answer::Integer(_)) => true,
-            Ok(Answer::Error(answer)) => {
-                if !self.has_warned.swap(true, Ordering::Relaxed) {
-                    let answer = printable(&answer, REASON_BYTES);
-                    tracing::warn!(
-                        answer,
-                        "the upstream refuses CLIENT UNBLOCK: blocked clients are half-closed, and an element that arrives at that moment may be lost; on Dragonfly, only if another request is pipelined behind the blocked one"
-                    );
-                }
-                false
-            }
-            Ok(_) | Err(_) => false,
+    /// Unblocks the client `id` as the proxy's own user, or else with that client's `credentials`.
+    async fn unblock(&self, upstreams: &Arc<Upstreams>, id: u64, credentials: Credentials) -> Unblocked {
+        let mut answer = ask_to_unblock(upstreams, id, Credentials::default()).await;
+        if !matches!(answer, Some(Answer::Integer(_))) && !credentials.0.is_empty() {
+            answer = ask_to_unblock(upstreams, id, credentials).await.or(answer);
         }
+
+        let error = match answer {
+            Some(Answer::Integer(_)) => return Unblocked::Accepted,
+            Some(Answer::Error(error)) => error,
+            _ => return Unblocked::Failed,
+        };
+        let (outcome, effect) = if error.starts_with(b"ERR Unknown subcommand") {
+            (
+                Unblocked::Unsupported,
+                "blocked clients are half-closed, and may lose an element if they have pipelined another request",
+            )
+        } else {
+            (Unblocked::Failed, "blocked clients delay the shutdown, and may lose an element that arrives at its end")
+        };
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(answer = printable(&error, REASON_BYTES), "the upstream refuses CLIENT UNBLOCK: {effect}");
+        }
+        outcome
     }
+}
+
+async fn ask_to_unblock(upstreams: &Arc<Upstreams>, id: u64, credentials: Credentials) -> Option<Answer> {
+    let options = ConnectOptions { credentials, ..ConnectOptions::default() };
+    let Opened { line, .. } = Arc::clone(upstreams).share(options).await.ok()?;
+    let mut server = Conversation::new(line, READ_AHEAD_BYTES, 1);
+    server.ask(&[b"CLIENT", b"UNBLOCK", id.to_string().as_bytes(), b"ERROR"]).await.ok()
 }
 
 impl UpstreamRelay {
@@ -415,8 +441,8 @@ impl UpstreamRelay {
         is_empty && self.mode.is_blocked() && !self.mode.expects_beyond(1)
     }
 
-    /// Starts unblocking the client's blocking command, if there is one, so that the client can be closed.
-    pub(crate) fn unblock(&mut self, unblocker: &Arc<Unblocker>) {
+    /// Starts unblocking the client's blocking command, if there is one, so that the client can be closed by `deadline`.
+    pub(crate) fn unblock(&mut self, unblocker: &Arc<Unblocker>, deadline: Instant) {
         if !self.mode.is_blocked() || self.unblocking.is_some() || self.close_deadline.is_some() || self.has_unsent() {
             return;
         }
@@ -424,15 +450,22 @@ impl UpstreamRelay {
         let id = self.client_id;
         let unblocker = Arc::clone(unblocker);
         let upstreams = Arc::clone(&self.upstreams);
+        let credentials = self.client_state.identity().credentials.clone();
         self.unblocking = Some(Box::pin(async move {
-            let ClientId::Known(id) = id else { return false };
-            let is_unblockable = timeout(LINGERING_CLOSE, unblocker.unblock(upstreams, id)).await.unwrap_or(false);
-            if is_unblockable {
+            let outcome = match id {
+                ClientId::Known(id) => {
+                    timeout(LINGERING_CLOSE, unblocker.unblock(&upstreams, id, credentials)).await.ok()
+                }
+                _ => None,
+            };
+            match outcome.unwrap_or(Unblocked::Failed) {
                 // Give the reply time to arrive. If the next command blocks too, or this one had not blocked yet, the
                 // caller then retries.
-                sleep(UNBLOCK_RETRY).await;
+                Unblocked::Accepted => sleep(UNBLOCK_RETRY).await,
+                Unblocked::Failed => sleep_until(deadline).await,
+                Unblocked::Unsupported => {}
             }
-            is_unblockable
+            outcome == Some(Unblocked::Accepted)
         }));
     }
 }
