@@ -64,9 +64,9 @@ primaries: # addresses, 1 to 9 of them
 # The server for ordinary commands, such as GET and SET. With null, the proxy serves only locks.
 #upstream: null # an address, a mapping, a list of them, or a Sentinel service
 
-# While the upstream is unreachable, `close` disconnects the client, and `error` returns UPSTREAMDOWN. `ping` does
-# too, but answers PING. `auto` is `close` without `adopt`. With it, `auto` is like `ping`, but never gives up on a
-# command that was sent.
+# What clients get while the upstream is unreachable. `close` disconnects them. `error` answers UPSTREAMDOWN. `ping`
+# does so too, except to PING. `auto` disconnects them unless `adopt` is set; then it is like `ping`, but keeps
+# waiting for commands that the upstream has been sent.
 #upstream_down: auto # auto or close or error or ping
 
 # Timeout for connecting to the upstream. Replies have none.
@@ -108,10 +108,11 @@ primaries: # addresses, 1 to 9 of them
 # Maximum WAIT time that a client may request.
 #max_wait_ms: 3600000 # milliseconds, 0 to 86400000
 
-# With 3 or more, a race is retried until it has a winner. A lower value limits the attempts, so all may get null.
+# Clients that race for a free lock retry until one wins. A value of 1 or 2 limits their attempts instead, so all may
+# get null.
 #attempts: 3 # attempts, 1 to 100
 
-# If `attempts` is a limit, the maximum random backoff before the second attempt. It doubles with each further attempt.
+# The longest random pause between two attempts, if `attempts` is 2.
 #retry_delay_ms: 25 # milliseconds, 1 to 10000
 
 # This fraction of the ttl, plus 2 ms, is subtracted from a lock's validity.
@@ -252,8 +253,7 @@ limits:
   #operations_per_primary: 65536 # operations, 64 to 16777216
 
 admin:
-  # Address of the HTTP server for metrics, health checks and the status page. Only the page needs a password, from
-  # other machines.
+  # Address of the HTTP server for metrics, health checks and the status page. Only the page needs a password.
   #listen: null # a port (on loopback), host:port or unix:/path
 
 metrics:

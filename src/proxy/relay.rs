@@ -306,10 +306,18 @@ impl Upstreams {
         let _ = timeout(self.answer_timeout, refresh).await;
     }
 
+    /// A password protects the replicas only if all of them require it, since a client may reach any.
     async fn probe_anonymously(&self) -> Result<AuthRequirement, OpenError> {
-        let (_, server) = self.chosen_server().await?;
-        let mut conversation = dial::reach(&server, &self.tcp, self.connect_timeout, self.reply_nesting).await?;
-        dial::anonymous_requirement(&mut conversation, &server).await
+        let (_, chosen) = self.chosen_server().await?;
+        let replicas = self.replicas.as_ref().map(ReadServers::all).unwrap_or_default();
+        for server in replicas.iter().filter(|replica| **replica != chosen).chain([&chosen]) {
+            let mut conversation = dial::reach(server, &self.tcp, self.connect_timeout, self.reply_nesting).await?;
+            let requirement = dial::anonymous_requirement(&mut conversation, server).await?;
+            if requirement != AuthRequirement::Password {
+                return Ok(requirement);
+            }
+        }
+        Ok(AuthRequirement::Password)
     }
 
     /// Asks the upstream whether it requires a password that its address does not have.

@@ -1,8 +1,8 @@
 //! Decides who may see the status page, and which locks it shows.
 //!
-//! A local peer sees everything. Another machine logs in with HTTP Basic authentication (RFC 7617), as one of the
-//! proxy's own users, and sees the locks that `RLOCKS` would list for that user. The upstream's passwords do not count:
-//! the page must work while the upstream is down.
+//! A viewer logs in with HTTP Basic authentication (RFC 7617), as one of the proxy's own users, and sees the locks that
+//! `RLOCKS` would list for that user. That includes a local peer, which may be a reverse proxy. If the proxy has no
+//! password, only local peers are served. The upstream's passwords do not count: the page must work while that is down.
 
 use std::fmt;
 
@@ -29,7 +29,7 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = match self {
             Self::NoPasswords => "other machines need a password for the status page; set auth.password or users",
-            Self::NoCredentials => "other machines need a password for the status page",
+            Self::NoCredentials => "the status page needs a password",
             Self::WrongCredentials => "the user or the password is wrong",
             Self::NoRight => "the status page needs the right `inspect`",
         };
@@ -39,10 +39,11 @@ impl fmt::Display for Refusal {
 
 /// Returns the names of the locks that the page may show to `peer`, whose request has the header `authorization`.
 pub(super) fn visible_locks(users: &Users, peer: &Peer, authorization: Option<&[u8]>) -> Result<Patterns, Refusal> {
-    if peer.is_local() || users.allows_anonymous() {
+    let has_password = users.proxy_password() != ProxyPassword::NotRequired;
+    if users.allows_anonymous() || (peer.is_local() && !has_password) {
         return Ok(Rights::all().inspect);
     }
-    if users.proxy_password() == ProxyPassword::NotRequired {
+    if !has_password {
         return Err(Refusal::NoPasswords);
     }
 

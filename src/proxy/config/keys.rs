@@ -448,8 +448,7 @@ keys! {
         Integer::within(limits::OPERATIONS_PER_PRIMARY, limits::OPERATIONS_PER_PRIMARY_DEFAULT),
         "Maximum number of operations that are queued or in flight per primary.";
     ADMIN_LISTEN: Special = "admin.listen", "", Special(Kind::Address),
-        "Address of the HTTP server for metrics, health checks and the status page. Only the page needs a password, \
-         from other machines.";
+        "Address of the HTTP server for metrics, health checks and the status page. Only the page needs a password.";
     METRICS_LOCK_PATTERNS: Texts = "metrics.lock_patterns", "patterns", Texts(limits::LOCK_PATTERNS),
         "Patterns of lock names, such as `job:*`, with metrics of their own.";
     LOG_LEVEL: Special = "log.level", "", Special(Kind::Filter(limits::LOG_LEVEL_DEFAULT)),

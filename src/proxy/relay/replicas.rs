@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_util::future::join_all;
 
 use super::selection::{Role, ServerHealth, rejection_reason};
-use super::{OpenError, Upstreams};
+use super::{AuthRequirement, OpenError, Upstreams};
 use crate::config::{Endpoint, SentinelService, Upstream};
 use crate::limits::UPSTREAM_SERVERS;
 
@@ -25,6 +25,10 @@ impl ReadServers {
         let next = servers.pop_front()?;
         servers.push_back(Arc::clone(&next));
         Some(next)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Endpoint>> {
+        self.servers().iter().cloned().collect()
     }
 
     /// Replaces the round-robin list of servers to read from with `next`. Returns whether any server was removed.
@@ -67,7 +71,11 @@ impl Upstreams {
             let generation = self.chosen.borrow().generation;
             self.start_generation(generation, None);
         }
-        let index = usable.iter().position(|server| Some(*server) == current.as_deref()).unwrap_or(0);
+
+        // Protected mode goes by the returned check, so it must be that of the least protected server.
+        let is_protected = |index: usize| checks[index].as_ref().is_ok_and(|it| it.auth == AuthRequirement::Password);
+        let is_other = |index: usize| Some(usable[index]) != current.as_deref();
+        let index = (0..usable.len()).min_by_key(|index| (is_protected(*index), is_other(*index))).unwrap_or(0);
         (Some(Arc::new(usable[index].clone())), checks.swap_remove(index))
     }
 

@@ -155,6 +155,30 @@ async fn new_clients_meet_the_upstreams_current_password() {
 }
 
 #[tokio::test]
+async fn replicas_are_protected_only_if_all_have_a_password() {
+    if !is_isolated() {
+        return;
+    }
+    let (master, mut first, mut second) = (guarded().await, guarded().await, guarded().await);
+    let mut open = Server::start(Kind::any(), ServerOptions::default()).await;
+    for replica in [&mut first, &mut second, &mut open] {
+        replica.replicate(&master).await;
+    }
+
+    for (last, expected) in [(&second, "NOAUTH"), (&open, "DENIED")] {
+        let port = free_port();
+        let upstream = [&master, &first, last].map(|server| with_password(&server.address())).join(",");
+        let listener = format!("{{address: '0.0.0.0:{port}', replicas: true}}");
+        let options = options().await.set("upstream", upstream).argument("--listen").argument(listener);
+        let _proxy = Proxy::start(PROXY, options).await;
+        for _ in 0..4 {
+            let reply = ByteClient::connect(format!("{REMOTE}:{port}")).await.call(&["GET", "key"]).await;
+            assert!(reply.is_error_with(expected), "{reply:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_restricted_default_user_admits_no_other_machine() {
     if !is_isolated() {
         return;
@@ -233,9 +257,11 @@ async fn with_page(options: ProxyOptions) -> (Proxy, ByteClient, u16) {
         waiter.send(&["RLOCK", &key, "30000", "WAIT", "600000"]).await;
         tokio::spawn(async move { waiter.try_read_reply().await });
     }
-    let is_queued =
-        async || get(&format!("127.0.0.1:{port}"), "/locks").await.body.matches("\"waiters\":1").count() == 2;
-    eventually(is_queued, "a local peer to see both queues").await;
+
+    // `:own`, which a proxy without a password ignores.
+    let local = format!("127.0.0.1:{port}");
+    let locks = async || request(&local, "GET", "/locks", "Authorization: Basic Om93bg==\r\n").await.body;
+    eventually(async || locks().await.matches("\"waiters\":1").count() == 2, "a local peer to see both queues").await;
     (proxy, holder, port)
 }
 
@@ -251,6 +277,7 @@ async fn status_page_shows_each_user_what_it_may_inspect() {
         async |path, base64| request(&address, "GET", path, &format!("Authorization: Basic {base64}\r\n")).await;
 
     for path in ["/", "/state", "/locks"] {
+        assert_eq!(get(&format!("127.0.0.1:{port}"), path).await.status, 401);
         // `red:b`, and `job:a`, who has no right to inspect.
         for page in [get(&address, path).await, as_user(path, "cmVkOmI=").await, as_user(path, "am9iOmE=").await] {
             assert_eq!(page.status, 401);

@@ -22,3 +22,13 @@ fn malformed_headers_are_refused() {
         assert_eq!(visible_locks(&users, &peer, Some(header.as_bytes())), Err(Refusal::WrongCredentials), "{header}");
     }
 }
+
+#[test]
+fn a_local_peer_needs_the_password_if_there_is_one() {
+    let peer = Peer::Tcp(([127, 0, 0, 1], 1).into());
+    assert_eq!(visible_locks(&Users::new(&[], Vec::new()), &peer, None), Ok(Rights::all().inspect));
+
+    let users = Users::new(&[], vec![Secret::new("a".to_owned())]);
+    assert_eq!(visible_locks(&users, &peer, None), Err(Refusal::NoCredentials));
+    assert_eq!(visible_locks(&users, &peer, Some(b"Basic OmE=")), Ok(Rights::all().inspect));
+}
