@@ -10,6 +10,8 @@ use crate::command::{CommandError, LockCommand, MembersChange, glob};
 
 /// Ends the name of the lock with which the jobs inside one `run` take turns.
 pub(crate) const TURN_SUFFIX: &str = "#nested";
+/// Ends the name of the second lock that the Java package takes for a `ShedLock` task.
+const RUNNING_SUFFIX: &str = "#running";
 
 /// What one user may do. The rights are independent: none implies another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -95,14 +97,15 @@ impl Denied<'_> {
 pub struct Patterns(glob::PatternSet);
 
 impl Patterns {
-    /// Returns whether the lock name `name` matches any of the patterns. A lock's turns belong to it.
+    /// Returns whether the lock name `name` matches any of the patterns. A lock's auxiliary locks belong to it.
     pub fn matches(&self, mut name: &[u8]) -> bool {
         loop {
             if self.0.matches(name) {
                 return true;
             }
-            let Some(joined) = name.strip_suffix(TURN_SUFFIX.as_bytes()) else { return false };
-            name = joined;
+            let mut suffixes = [TURN_SUFFIX, RUNNING_SUFFIX].into_iter();
+            let Some(main) = suffixes.find_map(|suffix| name.strip_suffix(suffix.as_bytes())) else { return false };
+            name = main;
         }
     }
 

@@ -53,6 +53,12 @@ async fn parallel_nested_runs_take_turns() {
 }
 
 #[tokio::test]
+async fn a_nested_hold_delays_no_other_step() {
+    let script = r#"$RUN --hold 50s "$KEY" echo first; $RUN --wait 0 "$KEY" echo second"#;
+    assert_eq!(lines(&under_lock("", script).await), ["first", "second"]);
+}
+
+#[tokio::test]
 async fn the_steps_of_a_nested_run_take_turns_too() {
     let steps = format!(r#"for n in 1 2 3; do $RUN "$KEY" {STEP} & done; wait"#).replace('\'', r"'\''");
     let ended = under_lock("", &format!(r#"$RUN "$KEY" sh -c '{steps}'"#)).await;

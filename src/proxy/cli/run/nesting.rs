@@ -134,7 +134,8 @@ pub(super) async fn enter(
 async fn explain_long_turn<T>(turn: &str, notify: impl Fn(String)) -> T {
     sleep(RUN_TURN_NOTICE).await;
     notify(format!(
-        "waiting for {turn}, which another step of the outer job holds. Steps that must overlap, as in a pipeline, need --shared"
+        "waiting for {turn}, which another step of the outer job holds. Steps that must overlap, as in a pipeline, need --shared, \
+         and steps must take their locks in the same order"
     ));
     pending().await
 }

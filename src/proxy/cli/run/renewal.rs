@@ -80,7 +80,9 @@ impl KeptLock {
 
     /// Records that the lock is still needed until `end`, although the job has ended.
     pub(super) fn hold_until(&mut self, end: Moment) {
-        for lock in self.locks_mut() {
+        // A turn ends with its job: holding it would delay the other steps, even those of the next outer job.
+        let own = self.own.as_mut().filter(|_| self.joined.is_empty());
+        for lock in self.joined.iter_mut().chain(own) {
             lock.holding.end_job(now(), end);
         }
     }

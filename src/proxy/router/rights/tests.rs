@@ -7,6 +7,7 @@ fn a_right_on_a_lock_covers_its_turns() {
     let patterns: Patterns = ["deploy"].into_iter().collect();
     let names = ["deploy#nested", "deploy#nested#nested", "deploy2#nested", "deploy#nested2", "#nested"];
     assert_eq!(names.map(|name| patterns.matches(name.as_bytes())), [true, true, false, false, false]);
+    assert!(patterns.matches(b"deploy#running") && !patterns.matches(b"deploy2#running"));
 }
 
 #[test]
