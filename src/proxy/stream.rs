@@ -235,16 +235,22 @@ pub(crate) fn reserve_buffer(buffer: &mut BytesMut, bytes: usize) {
 
 /// Gives the allocation of `buffer` back to the thread's pool if the buffer is empty or nearly so. Any remaining bytes
 /// are kept in a small new allocation.
+#[inline]
 pub(crate) fn recycle_buffer(buffer: &mut BytesMut) {
+    // Most turns of a session find the buffer recycled already.
+    if buffer.capacity() == 0 {
+        return;
+    }
     let is_large = buffer.capacity() > 4 * LEFTOVER_BYTES;
     if !buffer.is_empty() && (buffer.len() > LEFTOVER_BYTES || !is_large) {
         return;
     }
-    let left = BytesMut::from(&buffer[..]);
+
+    let left = if buffer.is_empty() { BytesMut::new() } else { BytesMut::from(&buffer[..]) };
     let mut buffer = std::mem::replace(buffer, left);
     buffer.clear();
     SPARE.with_borrow_mut(|spare| {
-        if spare.len() < SPARE_BUFFERS && buffer.capacity() > 0 && buffer.capacity() <= RETAINED_BUFFER_BYTES {
+        if spare.len() < SPARE_BUFFERS && buffer.capacity() <= RETAINED_BUFFER_BYTES {
             spare.push(buffer);
         }
     });

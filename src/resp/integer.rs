@@ -24,10 +24,13 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
         _ => return None,
     }
     // Nineteen digits cannot overflow a `u64`.
-    let value = digits.iter().try_fold(0_u64, |value, digit| {
-        let digit = digit.is_ascii_digit().then(|| u64::from(digit - b'0'))?;
-        Some(value * 10 + digit)
-    })?;
+    let mut value = 0_u64;
+    for digit in digits.iter().map(|byte| byte.wrapping_sub(b'0')) {
+        if digit > 9 {
+            return None;
+        }
+        value = value * 10 + u64::from(digit);
+    }
     if negative { 0_i64.checked_sub_unsigned(value) } else { i64::try_from(value).ok() }
 }
 

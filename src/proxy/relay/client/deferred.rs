@@ -97,7 +97,15 @@ impl UpstreamRelay {
     }
 
     /// Sends the requests that lock commands have made over their links.
+    #[inline]
     pub(crate) fn send_linked(&mut self, connection: &Connection) {
+        if self.link.is_some() || !self.deferred.is_empty() {
+            self.flush_link(connection);
+        }
+    }
+
+    #[inline(never)]
+    fn flush_link(&mut self, connection: &Connection) {
         while let Some(write) = self.link.as_mut().and_then(|link| link.requests.try_recv().ok()) {
             self.queue_linked(write);
         }
