@@ -100,11 +100,12 @@ impl LockCode {
         matches!(refusal.change, KeyChange::Nothing | KeyChange::Renew(_)).then_some(refusal.replies)
     }
 
-    /// Returns the names of the commands, and the scripts' strings.
+    /// Returns the names of the commands, and the scripts' strings and arguments, any of which may name one.
     fn command_names(&self) -> impl Iterator<Item = &Bytes> {
-        let commands = self.instructions.iter().filter_map(|instruction| match instruction {
-            Instruction::Command(words) => words.first(),
-            Instruction::Script(..) | Instruction::UnknownScript => None,
+        let commands = self.instructions.iter().flat_map(|instruction| match instruction {
+            Instruction::Command(words) => words.get(..1).unwrap_or_default(),
+            Instruction::Script(_, call) => &call.arguments,
+            Instruction::UnknownScript => &[],
         });
         commands.chain(self.literals())
     }

@@ -8,6 +8,7 @@
 //! | `survey` | Notes the lock code that is relayed, for `adopt list` |
 //! | `run`, `watchdog` | Run a request, and build one server's reply from each lock's `outcome` |
 //! | `placing` | Finds where a lock lives with the `guard`, whose `permissions` are kept, and updates its shadow |
+//! | `native` | Keeps `RLOCK` from granting a lock that lives on the upstream |
 //! | `switches` | Decides where a pattern's new locks begin, from what the `peers` say and a `probe` finds |
 //! | `marks`, `claims` | Keep other facts about a pattern on the primaries |
 //! | `rehearsals`, `report` | Serve `adopt switch` |
@@ -31,6 +32,8 @@
 //!   and Valkey refuse only new locks.
 //! - A value must not begin with `\0hash\0`. Keys are limited to `limits.key_bytes`, and any request with several keys
 //!   to `limits.request_bytes`.
+//! - A shadow is never shortened. After a lock's expiry was brought forward, the key cannot be taken on the upstream
+//!   until the earlier ttl has passed, not even through a proxy.
 //! - `FLUSHALL` deletes only the shadows. To clear leftover locks, list them with `RLOCKS MATCH`, and `DEL` each.
 //! - A module's command is rejected if its first argument matches a pattern. Otherwise it is relayed at any size, and
 //!   neither sees nor changes a lock.
@@ -56,6 +59,7 @@ mod claims;
 pub(crate) mod guard;
 mod interceptor;
 mod marks;
+mod native;
 mod outcome;
 mod peers;
 mod permissions;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::AdoptedLocks;
-use crate::lock::{FenceNumber, Resource, WatchCounter};
+use crate::lock::{FENCE_PREFIX, FenceNumber, Resource, WatchCounter};
 
 /// How many labels a flag can have. They take the place of the microseconds in its number.
 pub const FLAG_LABELS: u32 = 1_000;
@@ -32,6 +32,11 @@ impl AdoptedLocks {
         let name = Resource::reserved(name);
         let raised = self.raise_counter_for(WatchCounter::Watched, &name, number, duration).await;
         raised.map(drop).map_err(|reason| reason.to_string())
+    }
+
+    /// Returns the key of the flag `name`, without `key_prefix`.
+    pub fn key_of_flag(name: &[u8]) -> Vec<u8> {
+        [FENCE_PREFIX, WatchCounter::Watched.of(&Resource::reserved(name)).as_bytes()].concat()
     }
 
     pub async fn read_flag(&self, name: &[u8]) -> Result<Option<Flag>, String> {

@@ -54,7 +54,7 @@ impl Coordinator {
                 // Make one attempt, but report a refusal as a cancelled wait: the client asked to wait.
                 request.wait = Duration::ZERO;
                 return match Box::pin(self.acquire(request, Arc::clone(&client))).await {
-                    Acquired::Refused => wait_cancelled(&client),
+                    Acquired::Refused => client.end_of_wait(),
                     tried => tried,
                 };
             }
@@ -83,7 +83,7 @@ impl Coordinator {
                 }
                 Waited::Abandoned => {
                     self.counters.wait_abandoned.increment();
-                    wait_cancelled(&client)
+                    client.end_of_wait()
                 }
                 Waited::Rejected(JoinError::Full) => {
                     self.counters.count_error(ErrorKind::Limit);
@@ -127,6 +127,9 @@ impl Coordinator {
     }
 }
 
-fn wait_cancelled(client: &ClientPresence) -> Acquired {
-    if client.has_left() { Acquired::ClientLeft } else { Acquired::WaitCancelled }
+impl ClientPresence {
+    /// Returns the outcome of a wait that has been cancelled.
+    pub fn end_of_wait(&self) -> Acquired {
+        if self.has_left() { Acquired::ClientLeft } else { Acquired::WaitCancelled }
+    }
 }

@@ -4,6 +4,7 @@
 //! One side sets the mark and then reads the lock's record. The other writes the record and then reads the mark. Each step
 //! takes a quorum, so at least one of them sees the other, as in Dekker's algorithm.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,11 +18,13 @@ pub(super) struct Mark {
     flag: Vec<u8>,
     /// Until when this proxy has set it.
     set_until: Mutex<Option<Instant>>,
+    was_set: AtomicBool,
 }
 
 impl Mark {
     pub(super) fn new(locks: &Arc<AdoptedLocks>, pattern: &[u8]) -> Self {
-        Self { locks: Arc::clone(locks), flag: [b"mark:", pattern].concat(), set_until: Mutex::default() }
+        let flag = [b"mark:", pattern].concat();
+        Self { locks: Arc::clone(locks), flag, set_until: Mutex::default(), was_set: AtomicBool::default() }
     }
 
     /// Keeps the mark for a lock that may last for `duration`.
@@ -41,6 +44,13 @@ impl Mark {
     }
 
     pub(super) async fn is_set(&self) -> Result<bool, String> {
-        Ok(self.locks.read_flag(&self.flag).await?.is_some())
+        let is_set = self.locks.read_flag(&self.flag).await?.is_some();
+        self.was_set.store(is_set, Ordering::Relaxed);
+        Ok(is_set)
+    }
+
+    /// Returns the result of the last read, which is only a hint.
+    pub(super) fn was_set(&self) -> bool {
+        self.was_set.load(Ordering::Relaxed)
     }
 }

@@ -65,6 +65,8 @@ pub(super) struct Peers {
 struct State {
     /// Each with the time of its last message.
     peers: HashMap<u64, (Peer, Instant)>,
+    /// Those that have shut down, and when. Each may return unchanged, so it counts until another proxy starts or it is forgotten.
+    departed: VecDeque<(Peer, Instant)>,
     /// The senders and IDs of the latest messages, since each arrives through every primary.
     seen: VecDeque<(u64, u64)>,
     lookups: HashMap<u64, Lookup>,
@@ -174,22 +176,30 @@ impl Peers {
         let (sender, mut inbox) = mpsc::channel(PEERS);
         self.locks.coordinator().hear_proxies(sender, |message| !message.starts_with(b"age"));
         self.state().met_by = Some(Instant::now() + self.locks.coordinator().answer_time());
-        let mut kind = "call";
+
+        // Even without patterns, since the others must stop beginning locks that this proxy would relay.
+        self.announce("call");
         loop {
-            if self.is_involved() {
-                self.announce(kind);
-            }
-            kind = "here";
             let due = Instant::now() + PEER_INTERVAL;
             while Instant::now() < due
                 && let Ok(Some((sender, message))) = timeout_at(due, inbox.recv()).await
             {
                 self.receive(sender, &message);
             }
-            let mut state = self.state();
-            state.peers.retain(|_, (_, heard)| heard.elapsed() < 3 * PEER_INTERVAL);
-            self.note_peers(&state);
+
+            self.forget_silent();
+            if self.is_involved() {
+                self.announce("here");
+            }
         }
+    }
+
+    fn forget_silent(&self) {
+        let is_recent = |heard: &Instant| heard.elapsed() < 3 * PEER_INTERVAL;
+        let mut state = self.state();
+        state.peers.retain(|_, (_, heard)| is_recent(heard));
+        state.departed.retain(|(_, heard)| is_recent(heard));
+        self.note_peers(&state);
     }
 
     pub(super) fn leave(&self) {
@@ -312,12 +322,16 @@ impl Peers {
         match kind {
             b"here" | b"call" => {
                 let is_news = self.meet(&mut state, sender, Peer::parse(content)?);
-                if kind == b"call" || is_news {
+                drop(state);
+                if (kind == b"call" && self.is_involved()) || is_news {
                     self.announce("here");
                 }
             }
             b"gone" => {
-                state.peers.remove(&sender);
+                let (peer, _) = state.peers.remove(&sender)?;
+                if peer.may_share(self.switches.upstream.tag()) && state.departed.len() < PEERS {
+                    state.departed.push_back((peer, Instant::now()));
+                }
                 self.note_peers(&state);
             }
             b"keep" => {
@@ -362,6 +376,9 @@ impl Peers {
             known.tags = peer.tags;
         } else if state.peers.len() < PEERS {
             self.warn_of_missing(&peer);
+            if peer.may_share(self.switches.upstream.tag()) {
+                state.departed.pop_front();
+            }
             state.peers.insert(sender, (peer, Instant::now()));
         }
 
@@ -397,11 +414,16 @@ impl Peers {
             for peer in peers().filter(|peer| peer.may_share(self.switches.upstream.tag())) {
                 peer.join(&mut company, &pattern.text);
             }
+
+            let mut departed = Company::default();
+            state.departed.iter().for_each(|(peer, _)| peer.join(&mut departed, &pattern.text));
+            company.relays |= departed.relays;
+            company.adopts_without_shadows |= departed.adopts_without_shadows;
             self.switches.note_company(pattern, company);
         }
     }
 
-    /// A set that adopts nothing sends no messages.
+    /// A set that adopts nothing sends only the first call of each proxy.
     fn is_involved(&self) -> bool {
         !self.switches.patterns().is_empty() || self.state().peers.values().any(|(peer, _)| peer.has_patterns())
     }

@@ -21,19 +21,21 @@ use redlock_resp::{Reply, parse_integer};
 use tokio::time::{Instant, sleep};
 
 use super::Adoption;
-use super::guard::{
-    Found, {self},
-};
+use super::guard::{self, Found};
 use super::outcome::{KeyOutcome, elements_of, failure, on_primaries};
 use super::switches::{Pattern, Stage};
 use crate::command::CommandError;
-use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, PLACING_TRIES, UPSTREAM_HANG_TIME};
+use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, NATIVE_ENTRY_TIME, PLACING_TRIES, UPSTREAM_HANG_TIME};
 use crate::relay::client::UpstreamLink;
 
-const NEEDS_UPSTREAM: &str = "UPSTREAMDOWN this pattern may have locks on the upstream, so its commands need that";
+pub(super) const NEEDS_UPSTREAM: &str =
+    "UPSTREAMDOWN this pattern may have locks on the upstream, so its commands need that";
 const LOST_UPSTREAM: &str = "UPSTREAMDOWN this lock lives on the upstream; the command may have run";
 const MOVING: &str = "the command was not run, because the lock kept moving between the upstream and the primaries";
 const TOO_SLOW: &str = "the command has outlasted its lock's shadow on the upstream";
+const OVERTAKEN: &str = "the command was so slow on the upstream that the lock has been granted on the primaries";
+const UPSTREAM_IS_PRIMARY: &str = "ERR the upstream is one of the primaries, so an adopted lock and its shadow would be one key: \
+    give it a server of its own, or set `adopt_shadows: false`";
 const CONFLICT: &str =
     "ERR a proxy of 0.9.0 has this pattern switched and pending: finish its move to `adopt`, or stop it";
 
@@ -47,6 +49,7 @@ struct Placing<'a> {
     adoption: &'a Adoption,
     client: &'a Arc<ClientPresence>,
     may_lock: bool,
+    started: Instant,
 }
 
 /// A command's entry in a shadow.
@@ -79,7 +82,7 @@ pub(super) async fn serve(
 }
 
 async fn place(code: &LockCode, link: &UpstreamLink, adoption: &Adoption, client: &Arc<ClientPresence>) -> KeyOutcome {
-    let placing = Placing { code, link, adoption, client, may_lock: code.may_lock() };
+    let placing = Placing { code, link, adoption, client, may_lock: code.may_lock(), started: Instant::now() };
     let mut placed = Ok(None);
     for _ in 0..PLACING_TRIES {
         placed = placing.try_once().await;
@@ -100,6 +103,9 @@ impl Placing<'_> {
         let stage = self.adoption.switches.stage_of(self.key());
         if stage == Stage::Conflict {
             return Err(Reply::Error(CONFLICT.into()));
+        }
+        if self.adoption.switches.is_upstream_a_primary() {
+            return Err(Reply::Error(UPSTREAM_IS_PRIMARY.into()));
         }
 
         let claimant = self.other_database(stage).await;
@@ -182,7 +188,7 @@ impl Placing<'_> {
         }
 
         // The check below decides. This one spares the lock a change whose reply would be an error.
-        if !has_shadow && self.may_lock && self.is_marked().await == Ok(true) {
+        if !has_shadow && self.may_lock && self.adoption.switches.is_marked(self.key()).await == Ok(true) {
             self.settle(entry, found, None);
             return Err(Reply::Error(NEEDS_UPSTREAM.into()));
         }
@@ -206,15 +212,17 @@ impl Placing<'_> {
         if has_shadow && entry.is_some_and(|entry| entry.ends <= Instant::now()) && outcome.change.ttl_ms().is_some() {
             return Err(failure(TOO_SLOW, outcome.is_repeatable));
         }
-        if !has_shadow && self.is_marked().await.map_err(|reason| failure(reason, outcome.is_repeatable))? {
+        if !has_shadow
+            && self
+                .adoption
+                .switches
+                .is_marked(self.key())
+                .await
+                .map_err(|reason| failure(reason, outcome.is_repeatable))?
+        {
             return Err(Reply::Error(NEEDS_UPSTREAM.into()));
         }
         Ok(Some(outcome))
-    }
-
-    async fn is_marked(&self) -> Result<bool, String> {
-        let marks = self.adoption.switches.of(self.key()).map(|pattern| pattern.mark.is_set());
-        Ok(Box::pin(try_join_all(marks)).await?.contains(&true))
     }
 
     /// Updates the shadow after the code has run on the primaries, or has had no effect.
@@ -223,13 +231,14 @@ impl Placing<'_> {
         let change = served.map(|served| &served.evaluated.change);
         let grant = served.and_then(|served| served.grant.as_deref());
         let ended = grant.filter(|_| change == Some(&KeyChange::Release)).unwrap_or_default();
-        if matches!(found, Found::Lock(_)) || (own.is_empty() && ended.is_empty()) {
-            return;
-        }
 
         // The margin covers the upstream's clock, and the way of the reply.
         let lasting = |ttl_ms: u64| Duration::from_millis(ttl_ms + ttl_ms / 100 + ADOPTED_ACQUIRE_MS);
         let added = change.and_then(KeyChange::ttl_ms).map(|ttl_ms| (grant.unwrap_or(b"unknown"), lasting(ttl_ms)));
+        if matches!(found, Found::Lock(_)) || (own.is_empty() && ended.is_empty() && added.is_none()) {
+            return;
+        }
+
         let guard = Guard { added, dropped: [own, ended], checked: None, is_hash: self.code.uses_hash() };
         self.link.send(if found == Found::NoLock { guard.by_digest(self.key()) } else { guard.with_text(self.key()) });
     }
@@ -351,6 +360,12 @@ impl Placing<'_> {
         let [version, replies @ ..] = &elements[..] else {
             return Err(self.code.as_own_error(&reply).unwrap_or(Reply::Relayed(reply)));
         };
+
+        // An `RLOCK` may have been granted since the primaries were read, and its entry may have ended.
+        let may_have_taken = on_free == OnFree::Run && self.may_lock;
+        if may_have_taken && self.started.elapsed() > NATIVE_ENTRY_TIME / 2 && !self.is_free_on_primaries().await? {
+            return Err(failure(OVERTAKEN, false));
+        }
 
         self.code.observe_on_upstream(text_in(version));
         if self.code.is_aborted() {

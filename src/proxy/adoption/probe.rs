@@ -96,6 +96,12 @@ impl UpstreamProbe {
         Some(longest)
     }
 
+    /// Whether the upstream is known to have `key` in its configured database.
+    pub(super) async fn has_key(&self, key: &[u8]) -> bool {
+        let Some(mut server) = self.connect().await else { return false };
+        ask(&mut server, &[b"EXISTS", key]).await == Some(Answer::Integer(1))
+    }
+
     pub(super) async fn identity(&self) -> UpstreamIdentity {
         let info = async { self.connect().await?.ask(&[b"INFO", b"replication"]).await.ok() };
         let info = timeout(SWITCH_READ_TIME, info).await.ok().flatten();

@@ -12,13 +12,16 @@
 //! and later proxies skip the scan. `adopt switch` stores that first, has all proxies read it, marks the pattern, and
 //! only then sets the switch.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use redlock_adopt::{Adopt, shown};
+use redlock_core::lock::Resource;
 use redlock_locks::adopted::AdoptedLocks;
+use redlock_locks::entropy::{Entropy, SystemEntropy};
 use redlock_locks::primary::MaxTtl;
 use redlock_metrics::counters::Counters;
 use tokio::sync::Notify;
@@ -66,6 +69,7 @@ pub(super) struct Switches {
     pub(super) upstream: UpstreamProbe,
     /// When the other proxies have had the time to answer this one's first call.
     met_by: OnceLock<Instant>,
+    is_upstream_a_primary: AtomicBool,
     changed: Notify,
 }
 
@@ -168,6 +172,7 @@ impl Switches {
             patterns: adopt.patterns().iter().chain(adopt.pending_patterns()).map(pattern).collect(),
             upstream,
             met_by: OnceLock::new(),
+            is_upstream_a_primary: AtomicBool::default(),
             changed: Notify::new(),
         })
     }
@@ -187,6 +192,35 @@ impl Switches {
 
     pub(super) fn stage_of(&self, key: &[u8]) -> Stage {
         self.of(key).map(Pattern::stage).max().unwrap_or(Stage::Relayed)
+    }
+
+    /// Whether a pattern of `key` has a mark.
+    pub(super) async fn is_marked(&self, key: &[u8]) -> Result<bool, String> {
+        let marks = self.of(key).map(|pattern| pattern.mark.is_set());
+        Ok(Box::pin(try_join_all(marks)).await?.contains(&true))
+    }
+
+    pub(super) fn is_upstream_a_primary(&self) -> bool {
+        self.is_upstream_a_primary.load(Ordering::Relaxed)
+    }
+
+    /// Finds out whether the upstream is a primary under another address, so that a shadow would take the place of a record.
+    /// A marker proves nothing, since a server keeps it when it leaves the set. A flag that has just been written does.
+    async fn check_upstream(&self) {
+        if !self.upstream.has_key(Resource::reserved(b"marker").as_bytes()).await {
+            return;
+        }
+
+        let flag = format!("echo:{:x}", SystemEntropy.jitter());
+        while self.locks.extend_flag(flag.as_bytes(), PEER_INTERVAL, 0).await.is_err() {
+            sleep(RECONNECT_MAX).await;
+        }
+        // That primary may be slower than the quorum.
+        sleep(self.locks.coordinator().answer_time()).await;
+        if self.upstream.has_key(&AdoptedLocks::key_of_flag(flag.as_bytes())).await {
+            self.is_upstream_a_primary.store(true, Ordering::Relaxed);
+            tracing::error!("the upstream is one of the primaries, so the commands on adopted locks are refused");
+        }
     }
 
     /// Whether the commands on `key`, which matches a pattern, are relayed.
@@ -217,6 +251,11 @@ impl Switches {
     pub(super) async fn run(self: Arc<Self>, counters: Arc<Counters>) {
         let mut scans = JoinSet::new();
         let mut has_scanner = vec![false; self.patterns.len()];
+        if self.adopt.has_shadows && !self.patterns.is_empty() {
+            let switches = Arc::clone(&self);
+            scans.spawn(async move { switches.check_upstream().await });
+        }
+
         loop {
             let pause = if self.update_all().await { PEER_INTERVAL } else { RECONNECT_MAX };
             counters.adopt_patterns_on_upstream.set(self.count_marked().await);

@@ -25,9 +25,7 @@ use super::operators::{apply_primaries, break_lock, listing};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
 use super::{Service, operators};
-use crate::adoption::{
-    AdoptedReply, Outcome, guard, {self},
-};
+use crate::adoption::{self, AdoptedReply, Adoption, Outcome, guard};
 use crate::command::adopt::Adopted;
 use crate::command::{LockCommand, Options, Rbreak, Resources, Rextend, Rlock, Rmextend, Rmlock, Rmunlock, Runlock};
 use crate::config::User;
@@ -176,12 +174,17 @@ impl QueuedCommand {
         connection: &Connection,
         presence: &Arc<ClientPresence>,
         lock_session: Option<Arc<LockSession>>,
+        link: Option<UpstreamLink>,
     ) -> WaitingCommand {
+        if service.adoption.must_look_upstream(&self.command) {
+            return Box::pin(self.execute(service, connection, presence, lock_session, None, link));
+        }
+
         let Self { reply, command, read_at } = self;
         let timer = timer(&command, read_at);
         let LockCommand::Rlock(Rlock { resource, ttl, options }) = command else {
             let queued = Self { reply, command, read_at };
-            return Box::pin(queued.execute(service, connection, presence, lock_session, None, None));
+            return Box::pin(queued.execute(service, connection, presence, lock_session, None, link));
         };
         let resources = Resources::One(resource.clone());
         let completed = move |settled| CompletedCommand {
@@ -223,8 +226,9 @@ impl QueuedCommand {
         let timer = timer(&command, read_at);
         let op = LockOp::of(&command);
         let coordinator = Arc::clone(&service.coordinator);
+        let must_look_upstream = service.adoption.must_look_upstream(&command);
         let settled = match command {
-            LockCommand::Rlock(command) if command.options.session.is_none() => {
+            LockCommand::Rlock(command) if command.options.session.is_none() && !must_look_upstream => {
                 Either::Left(Either::Left(acquire_unbound(command, read_at, coordinator, Arc::clone(presence))))
             }
             LockCommand::Runlock(command) => Either::Left(Either::Right(release(command, coordinator, lock_session))),
@@ -232,12 +236,13 @@ impl QueuedCommand {
                 let presence = Arc::clone(presence);
                 // Box each future separately: a common one would be as large as the largest.
                 let run: Pin<Box<dyn Future<Output = Settled<LockReply>> + Send>> = match command {
-                    LockCommand::Rlock(Rlock { resource, ttl, options }) => Box::pin(acquire(
+                    LockCommand::Rlock(Rlock { resource, ttl, options }) if !must_look_upstream => Box::pin(acquire(
                         (Resources::One(resource), ttl, options),
                         read_at,
                         coordinator,
                         presence,
                         lock_session,
+                        None,
                     )),
                     LockCommand::Rextend(command) => Box::pin(extend(command, coordinator, presence, lock_session)),
                     LockCommand::Adopted(command) => {
@@ -267,20 +272,29 @@ fn acquire_unbound(
     coordinator.acquire(request, presence).map(move |ended| acquired(ended, granted))
 }
 
-/// Runs an RLOCK or RMLOCK with any options.
+/// Runs an RLOCK or RMLOCK with any options. `adopted` is set if the upstream may have one of its locks.
 async fn acquire(
     (resources, ttl, options): (Resources, Ttl, Options),
     read_at: Option<Moment>,
     coordinator: Arc<Coordinator>,
     presence: Arc<ClientPresence>,
     lock_session: Option<Arc<LockSession>>,
+    adopted: Option<(&Adoption, Option<&UpstreamLink>)>,
 ) -> Settled<LockReply> {
     // Reserve only now, when the command starts: an earlier release in the pipeline may have freed a slot.
     let slots = match LockSlots::reserve(&coordinator, lock_session.as_ref(), options.session, resources.len()) {
         Ok(slots) => slots,
         Err(error) => return unreserved(error),
     };
-    let ended = coordinator.acquire(AcquireRequest::new(resources, ttl, options), presence).await;
+
+    let request = AcquireRequest::new(resources, ttl, options);
+    let ended = match adopted {
+        None => coordinator.acquire(request, presence).await,
+        Some((adoption, link)) => match Box::pin(adoption.acquire(request, link, &presence)).await {
+            Ok(ended) => ended,
+            Err(reply) => return Settled::Reply(reply),
+        },
+    };
     acquired(ended, |grant| LockReply::Granted { grant: slots.bind(grant), read_at })
 }
 
@@ -348,14 +362,17 @@ async fn run(
 ) -> Settled<LockReply> {
     let coordinator = Arc::clone(&service.coordinator);
     let user = user.as_deref();
+    let adopted = service.adoption.must_look_upstream(&command).then_some((&*service.adoption, link.as_ref()));
     match command {
         LockCommand::Rlock(Rlock { resource, ttl, options }) => {
-            acquire((Resources::One(resource), ttl, options), read_at, coordinator, presence, lock_session).await
+            let request = (Resources::One(resource), ttl, options);
+            acquire(request, read_at, coordinator, presence, lock_session, adopted).await
         }
         LockCommand::Runlock(command) => release(command, coordinator, lock_session).await,
         LockCommand::Rextend(command) => extend(command, coordinator, presence, lock_session).await,
         LockCommand::Rmlock(Rmlock { resources, ttl, options }) => {
-            acquire((Resources::Several(resources), ttl, options), read_at, coordinator, presence, lock_session).await
+            let request = (Resources::Several(resources), ttl, options);
+            acquire(request, read_at, coordinator, presence, lock_session, adopted).await
         }
         LockCommand::Rmunlock(Rmunlock { resources, token }) => {
             Settled::Reply(match coordinator.release_several(lock_session, resources, token).await {

@@ -8,6 +8,7 @@ use super::{RELEASE, release, take};
 use crate::common::{PROXY, ended, former, patient, start, voters};
 
 mod marks;
+mod native;
 mod rights;
 
 /// The fourth server is the upstream.
@@ -154,6 +155,63 @@ async fn a_holder_may_use_any_proxy_while_the_pattern_is_added_and_removed() {
     for key in &held {
         assert_eq!(release(&proxies[0], key, "me").await, Value::Integer(1));
         vanishes(&fleet[3], key).await;
+    }
+}
+
+#[tokio::test]
+async fn a_proxy_without_the_pattern_may_restart_during_the_move() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let (old, proxy) = (start(lacking(&fleet)).await, start(adopting(&fleet)).await);
+    eventually(async || proxy.counter("adopt_differing_proxies").await == 1, "the proxies to meet").await;
+    old.terminate();
+    ended(&old).await;
+    eventually(async || proxy.counter("adopt_differing_proxies").await == 0, "the proxy to leave").await;
+    assert_eq!(take(&proxy, "lock:meanwhile", "me").await, Value::ok());
+
+    let old = start(lacking(&fleet)).await;
+    old.command(&["PING"]).await;
+    assert_eq!(take(&proxy, "lock:afterwards", "me").await, Value::ok());
+    for key in ["lock:meanwhile", "lock:afterwards"] {
+        assert_eq!(release(&old, key, "me").await, Value::Integer(1), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn a_script_may_get_its_commands_as_arguments() {
+    const CALL: &str = "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(proxy.command(&["EVAL", CALL, "1", "lock:a", "set", "me", "nx", "px", "20000"]).await, Value::ok());
+
+    let built = "return redis.call('pex' .. 'pire', KEYS[1], ARGV[1])";
+    for (script, arguments, ttl_ms) in [(CALL, &["pexpire", "30000"][..], 30_000), (built, &["50000"], 50_000)] {
+        assert_eq!(proxy.command(&[&["EVAL", script, "1", "lock:a"], arguments].concat()).await, Value::Integer(1));
+        let left_ms = async || fleet[3].command(&["PTTL", "lock:a"]).await.integer();
+        eventually(async || (ttl_ms - 9_000..ttl_ms + 1_000).contains(&left_ms().await), "the renewal's expiry").await;
+    }
+}
+
+#[tokio::test]
+async fn an_upstream_that_is_a_primary_is_refused_under_any_name() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let alias = support::Relay::start(fleet[0].address());
+    let proxy = start(adopting(&fleet).set("upstream", alias.address())).await;
+    proxy.wait_for_log("the upstream is one of the primaries").await;
+    assert!(take(&proxy, "lock:a", "me").await.is_error_with("ERR the upstream is one of the primaries"));
+}
+
+#[tokio::test]
+async fn an_upstream_that_was_a_primary_or_has_a_prefix_is_served() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let alias = support::Relay::start(fleet[0].address());
+    let marker = "redlock-proxy:marker";
+    let prefixed = adopting(&fleet).set("upstream", alias.address()).set("key_prefix", "locks:");
+    for (options, upstream) in [(adopting(&fleet), &fleet[3]), (prefixed, &fleet[0])] {
+        upstream.command(&["SET", marker, "1 main 3 60000 run 01 sound", "NX"]).await;
+        let before = upstream.calls("exists").await;
+        let proxy = start(options).await;
+        eventually(async || upstream.calls("exists").await >= before + 2, "the check to end").await;
+        assert_eq!(take(&proxy, &format!("lock:{}", upstream.port()), "me").await, Value::ok());
     }
 }
 
@@ -343,7 +401,11 @@ async fn no_lock_begins_on_the_upstream_beside_a_proxy_without_shadows() {
     assert!(take(&blind, "lock:a", "you").await.is_null());
     assert!(proxy.command(&["SETNX", "lock:b", "me"]).await.is_error());
 
+    // It may return, until another proxy has taken its place.
     blind.terminate();
+    ended(&blind).await;
+    assert!(proxy.command(&["SETNX", "lock:b", "me"]).await.is_error());
+    let _successor = start(adopting(&fleet)).await;
     eventually(async || proxy.command(&["SETNX", "lock:b", "me"]).await == Value::Integer(1), "it to leave").await;
 }
 
