@@ -5,6 +5,8 @@
 //! alone. If the files do not match each other, the previous configuration stays in use, because a renewal writes them
 //! one at a time.
 //!
+//! With a client certificate, no TLS session is resumed, because Dragonfly aborts such handshakes.
+//!
 //! The TLS stream is in `encrypted`.
 //!
 //! A validity is computed when its reply is sent, and encryption cannot be undone. So nothing is encrypted until the

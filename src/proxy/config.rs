@@ -6,6 +6,13 @@
 //!
 //! A `Config` is always valid, and does not record where its values came from. The `check` subcommand needs that, and
 //! gets it from [`Effective`].
+//!
+//! Numbers may be quoted, keywords are case-insensitive, and one address may stand for a list. An empty password means none.
+//! A password file that is missing or empty keeps the previous password, with a warning.
+//!
+//! Invisible characters and surrounding spaces are rejected in `key_prefix`, `adopt`, `name` and `service`, unless the file
+//! has them in double quotes: two proxies whose values differ by such a character would both grant a lock. An `upstream`
+//! that leads to one of the proxy's own addresses is rejected too, but a loop through a balancer cannot be detected.
 
 mod current;
 mod adopt;

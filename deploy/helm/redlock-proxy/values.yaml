@@ -97,7 +97,7 @@ dragonfly:
   # Keep it below the memory limit. Dragonfly needs at least 256mb.
   maxmemory: 512mb
   # A volume for each primary, and `trust_disk` for the proxies: locking resumes seconds after a clean restart of all.
-  # To change it in an existing release, follow docs/deploying.md.
+  # To change it in an existing release, follow README.md.
   persistence:
     enabled: false
     size: 1Gi

@@ -2,6 +2,10 @@
 //!
 //! As in Redis, `AUTH password` means the user `default`. Without `users`, that is the only user: it has every right,
 //! and the passwords of the `auth` section.
+//!
+//! `RESET` returns a connection to the state of a new one. `AUTH` cannot switch users in a transaction that has queued a
+//! command on a lock, and a command that is refused aborts its transaction. `RBREAK`, `RPRIMARIES APPLY` and
+//! `RPRIMARIES BEGIN` are logged with the user and the client's address.
 
 use std::hint::black_box;
 use std::sync::Arc;

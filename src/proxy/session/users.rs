@@ -6,6 +6,10 @@
 //! reconnects, as it does when Redis closes the connections of a deleted user.
 //!
 //! No lock is released, because its holder may still be working. Renewal stops, and the lock expires.
+//!
+//! Connections without a user are closed once `default` needs a password. A new password closes no connection; removing
+//! the user, reloading, and adding it again does. Session locks are checked against the connection's current user, so a
+//! client should not switch users while it holds one.
 
 use std::future::poll_fn;
 use std::sync::Arc;

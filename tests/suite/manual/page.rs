@@ -56,7 +56,9 @@ impl Page {
         let others = ["ARCHITECTURE.md", "CHANGELOG.md", "bench/README.md", "tests/peers/README.md", "tests/README.md"];
         let tests =
             ["tests/interop/README.md", "tests/simulation/README.md", "tests/torture/README.md", "fuzz/README.md"];
-        pages.extend(others.iter().chain(&tests).chain(&["SECURITY.md"]).map(|path| Self::read(path)));
+        pages.extend(
+            others.iter().chain(&tests).chain(&["SECURITY.md", "clients/README.md"]).map(|path| Self::read(path)),
+        );
         pages
     }
 

@@ -161,7 +161,8 @@ impl<'a> Listing<'a> {
             return Err(no_quorum());
         }
 
-        let named = glob::literal(&command.pattern).and_then(|name| Resource::new(&name, service.limits.key_bytes).ok());
+        let named =
+            glob::literal(&command.pattern).and_then(|name| Resource::new(&name, service.limits.key_bytes).ok());
         if let Some(name) = named.filter(|_| !is_incomplete) {
             return self.add_named(name, command).await.map_err(NoQuorum::into_text);
         }
