@@ -203,7 +203,7 @@ impl Session {
                 let Self { service, connection, presence, .. } = &*self;
                 let lock_session = self.locks.lock_session();
                 if queued.command.waits() {
-                    commands.push_waiting(queued.wait_in_queue(service, connection, presence, lock_session, link));
+                    commands.push_waiting(queued.wait_in_queue(service, connection, presence, lock_session));
                 } else {
                     commands.push(queued.execute(service, connection, presence, lock_session, turn, link));
                 }
@@ -607,10 +607,8 @@ impl Session {
     /// Returns the link to the upstream for a command that may concern an adopted lock.
     fn link_for(&mut self, command: &LockCommand) -> Option<UpstreamLink> {
         use LockCommand::{Adopted, Rbreak, Rinspect, Rlocks, Switch};
-        let adoption = &self.service.adoption;
-        let relay = self.relay.as_mut().filter(|_| adoption.has_patterns())?;
         let may_ask = matches!(command, Adopted(_) | Rbreak(_) | Rinspect(_) | Rlocks(_) | Switch(_));
-        (may_ask || adoption.must_look_upstream(command)).then(|| relay.link())
+        self.relay.as_mut().filter(|_| may_ask && self.service.adoption.has_patterns()).map(|relay| relay.link())
     }
 
     /// Returns the next lock command that may start.

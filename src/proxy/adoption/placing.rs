@@ -25,15 +25,19 @@ use super::guard::{self, Found};
 use super::outcome::{KeyOutcome, elements_of, failure, on_primaries};
 use super::switches::{Pattern, Stage};
 use crate::command::CommandError;
-use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, NATIVE_ENTRY_TIME, PLACING_TRIES, UPSTREAM_HANG_TIME};
+use crate::limits::{
+    ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, NATIVE_ATTEMPT_TIME, PLACING_TRIES, UPSTREAM_HANG_TIME,
+    UPSTREAM_LOCK_POLL,
+};
 use crate::relay::client::UpstreamLink;
 
-pub(super) const NEEDS_UPSTREAM: &str =
-    "UPSTREAMDOWN this pattern may have locks on the upstream, so its commands need that";
+const NEEDS_UPSTREAM: &str = "UPSTREAMDOWN this pattern may have locks on the upstream, so its commands need that";
 const LOST_UPSTREAM: &str = "UPSTREAMDOWN this lock lives on the upstream; the command may have run";
 const MOVING: &str = "the command was not run, because the lock kept moving between the upstream and the primaries";
 const TOO_SLOW: &str = "the command has outlasted its lock's shadow on the upstream";
-const OVERTAKEN: &str = "the command was so slow on the upstream that the lock has been granted on the primaries";
+const OVERTAKEN: &str = "the lock was granted on the primaries while the command ran on the upstream";
+const UNCHECKED: &str =
+    "the command has run on the upstream, but the primaries have not confirmed that they lack the lock";
 const UPSTREAM_IS_PRIMARY: &str = "ERR the upstream is one of the primaries, so an adopted lock and its shadow would be one key: \
     give it a server of its own, or set `adopt_shadows: false`";
 const CONFLICT: &str =
@@ -49,7 +53,6 @@ struct Placing<'a> {
     adoption: &'a Adoption,
     client: &'a Arc<ClientPresence>,
     may_lock: bool,
-    started: Instant,
 }
 
 /// A command's entry in a shadow.
@@ -82,9 +85,11 @@ pub(super) async fn serve(
 }
 
 async fn place(code: &LockCode, link: &UpstreamLink, adoption: &Adoption, client: &Arc<ClientPresence>) -> KeyOutcome {
-    let placing = Placing { code, link, adoption, client, may_lock: code.may_lock(), started: Instant::now() };
+    let mut placing = Placing { code, link, adoption, client, may_lock: code.may_lock() };
     let mut placed = Ok(None);
-    for _ in 0..PLACING_TRIES {
+    for tries in 0..PLACING_TRIES {
+        // A script that builds its command's name keeps finding the lock free, but may not take it.
+        placing.may_lock |= tries > 1;
         placed = placing.try_once().await;
         if !matches!(placed, Ok(None)) {
             break;
@@ -361,15 +366,13 @@ impl Placing<'_> {
             return Err(self.code.as_own_error(&reply).unwrap_or(Reply::Relayed(reply)));
         };
 
-        // An `RLOCK` may have been granted since the primaries were read, and its entry may have ended.
-        let may_have_taken = on_free == OnFree::Run && self.may_lock;
-        if may_have_taken && self.started.elapsed() > NATIVE_ENTRY_TIME / 2 && !self.is_free_on_primaries().await? {
-            return Err(failure(OVERTAKEN, false));
-        }
-
         self.code.observe_on_upstream(text_in(version));
         if self.code.is_aborted() {
             return Err(Reply::NullArray);
+        }
+
+        if on_free == OnFree::Run && self.may_lock {
+            self.outwait_native_attempt().await?;
         }
 
         let decoded = |(index, reply): (usize, &Bytes)| {
@@ -377,6 +380,20 @@ impl Placing<'_> {
             own.unwrap_or_else(|| Reply::Relayed(reply.clone()))
         };
         Ok(Some(KeyOutcome::unchanged(Ok(replies.iter().enumerate().map(decoded).collect()))))
+    }
+
+    /// An [`RLOCK`](super::native) may have written its records since the primaries were read. It withdraws them, unless it has
+    /// looked at the upstream before this command ran there.
+    async fn outwait_native_attempt(&self) -> Result<(), Reply> {
+        let deadline = Instant::now() + NATIVE_ATTEMPT_TIME;
+        // The command has run, so it may not be resent.
+        while !self.is_free_on_primaries().await.map_err(|_| failure(UNCHECKED, false))? {
+            if Instant::now() >= deadline {
+                return Err(failure(OVERTAKEN, false));
+            }
+            sleep(UPSTREAM_LOCK_POLL / 10).await;
+        }
+        Ok(())
     }
 
     fn refuse(&self, error: CommandError) -> Reply {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use redlock_adopt::{Adopt, Guard, ScriptDigest};
 use redlock_net::Conversation;
 use redlock_resp::Answer;
@@ -96,10 +97,35 @@ impl UpstreamProbe {
         Some(longest)
     }
 
-    /// Whether the upstream is known to have `key` in its configured database.
-    pub(super) async fn has_key(&self, key: &[u8]) -> bool {
-        let Some(mut server) = self.connect().await else { return false };
-        ask(&mut server, &[b"EXISTS", key]).await == Some(Answer::Integer(1))
+    /// Whether the upstream shows `key` in its configured database. Returns `None` if it does not answer.
+    pub(super) async fn has_key(&self, key: &[u8]) -> Option<bool> {
+        Some(ask(&mut self.connect().await?, &[b"EXISTS", key]).await? == Answer::Integer(1))
+    }
+
+    /// Whether a lock lives under `key` in any database. Returns `None` if the upstream does not tell.
+    pub(super) async fn has_lock(&self, key: &[u8]) -> Option<bool> {
+        let Answer::Bulk(keyspace) = self.ask_shared(None, &[b"INFO", b"keyspace"]).await? else { return None };
+        let keyspace = String::from_utf8_lossy(&keyspace);
+        let databases = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse().ok());
+
+        let guard = Guard::default().with_text(key);
+        let guard: Vec<_> = guard.iter().map(Bytes::as_ref).collect();
+        let mut has_lock = false;
+        for answer in join_all(databases.map(|database| self.ask_shared(Some(database), &guard))).await {
+            match answer? {
+                Answer::Error(_) => return None,
+                answer => has_lock |= matches!(answer, Answer::Integer(_)),
+            }
+        }
+        Some(has_lock)
+    }
+
+    /// Sends one request over a shared connection.
+    async fn ask_shared(&self, database: Option<u32>, words: &[&[u8]]) -> Option<Answer> {
+        let upstreams = Arc::clone(self.upstreams.as_ref().filter(|upstreams| !upstreams.is_hung())?);
+        let opened =
+            timeout(SWITCH_READ_TIME, upstreams.share(ConnectOptions { database, ..ConnectOptions::default() }));
+        ask(&mut Conversation::new(opened.await.ok()?.ok()?.line, LISTED_LOCKS_BYTES, 1), words).await
     }
 
     pub(super) async fn identity(&self) -> UpstreamIdentity {

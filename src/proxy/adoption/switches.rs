@@ -205,22 +205,31 @@ impl Switches {
     }
 
     /// Finds out whether the upstream is a primary under another address, so that a shadow would take the place of a record.
-    /// A marker proves nothing, since a server keeps it when it leaves the set. A flag that has just been written does.
     async fn check_upstream(&self) {
-        if !self.upstream.has_key(Resource::reserved(b"marker").as_bytes()).await {
-            return;
+        let mut pause = RECONNECT_MAX;
+        loop {
+            match self.shares_keys_with_upstream().await {
+                Some(false) => return,
+                Some(true) => break,
+                None => sleep(pause).await,
+            }
+            pause = SCAN_PAUSE_MAX.min(2 * pause);
+        }
+        self.is_upstream_a_primary.store(true, Ordering::Relaxed);
+        tracing::error!("the upstream is one of the primaries, so the commands on adopted locks are refused");
+    }
+
+    /// A marker proves nothing, since a server keeps it when it leaves the set. A flag that has just been written does.
+    async fn shares_keys_with_upstream(&self) -> Option<bool> {
+        if !self.upstream.has_key(Resource::reserved(b"marker").as_bytes()).await? {
+            return Some(false);
         }
 
         let flag = format!("echo:{:x}", SystemEntropy.jitter());
-        while self.locks.extend_flag(flag.as_bytes(), PEER_INTERVAL, 0).await.is_err() {
-            sleep(RECONNECT_MAX).await;
-        }
+        self.locks.extend_flag(flag.as_bytes(), PEER_INTERVAL, 0).await.ok()?;
         // That primary may be slower than the quorum.
         sleep(self.locks.coordinator().answer_time()).await;
-        if self.upstream.has_key(&AdoptedLocks::key_of_flag(flag.as_bytes())).await {
-            self.is_upstream_a_primary.store(true, Ordering::Relaxed);
-            tracing::error!("the upstream is one of the primaries, so the commands on adopted locks are refused");
-        }
+        self.upstream.has_key(&AdoptedLocks::key_of_flag(flag.as_bytes())).await
     }
 
     /// Whether the commands on `key`, which matches a pattern, are relayed.

@@ -174,17 +174,16 @@ impl QueuedCommand {
         connection: &Connection,
         presence: &Arc<ClientPresence>,
         lock_session: Option<Arc<LockSession>>,
-        link: Option<UpstreamLink>,
     ) -> WaitingCommand {
         if service.adoption.must_look_upstream(&self.command) {
-            return Box::pin(self.execute(service, connection, presence, lock_session, None, link));
+            return Box::pin(self.execute(service, connection, presence, lock_session, None, None));
         }
 
         let Self { reply, command, read_at } = self;
         let timer = timer(&command, read_at);
         let LockCommand::Rlock(Rlock { resource, ttl, options }) = command else {
             let queued = Self { reply, command, read_at };
-            return Box::pin(queued.execute(service, connection, presence, lock_session, None, link));
+            return Box::pin(queued.execute(service, connection, presence, lock_session, None, None));
         };
         let resources = Resources::One(resource.clone());
         let completed = move |settled| CompletedCommand {
@@ -279,7 +278,7 @@ async fn acquire(
     coordinator: Arc<Coordinator>,
     presence: Arc<ClientPresence>,
     lock_session: Option<Arc<LockSession>>,
-    adopted: Option<(&Adoption, Option<&UpstreamLink>)>,
+    adopted: Option<&Adoption>,
 ) -> Settled<LockReply> {
     // Reserve only now, when the command starts: an earlier release in the pipeline may have freed a slot.
     let slots = match LockSlots::reserve(&coordinator, lock_session.as_ref(), options.session, resources.len()) {
@@ -290,7 +289,7 @@ async fn acquire(
     let request = AcquireRequest::new(resources, ttl, options);
     let ended = match adopted {
         None => coordinator.acquire(request, presence).await,
-        Some((adoption, link)) => match Box::pin(adoption.acquire(request, link, &presence)).await {
+        Some(adoption) => match Box::pin(adoption.acquire(request, &presence)).await {
             Ok(ended) => ended,
             Err(reply) => return Settled::Reply(reply),
         },
@@ -362,7 +361,7 @@ async fn run(
 ) -> Settled<LockReply> {
     let coordinator = Arc::clone(&service.coordinator);
     let user = user.as_deref();
-    let adopted = service.adoption.must_look_upstream(&command).then_some((&*service.adoption, link.as_ref()));
+    let adopted = service.adoption.must_look_upstream(&command).then_some(&*service.adoption);
     match command {
         LockCommand::Rlock(Rlock { resource, ttl, options }) => {
             let request = (Resources::One(resource), ttl, options);

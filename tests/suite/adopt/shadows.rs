@@ -189,6 +189,10 @@ async fn a_script_may_get_its_commands_as_arguments() {
         let left_ms = async || fleet[3].command(&["PTTL", "lock:a"]).await.integer();
         eventually(async || (ttl_ms - 9_000..ttl_ms + 1_000).contains(&left_ms().await), "the renewal's expiry").await;
     }
+
+    let built = "return redis.call('s' .. 'et', KEYS[1], 'me', 'nx', 'px', 20000)";
+    assert_eq!(proxy.command(&["EVAL", built, "1", "lock:b"]).await, Value::ok());
+    assert!(!takes_directly(&fleet[3], "lock:b").await);
 }
 
 #[tokio::test]

@@ -29,19 +29,32 @@ async fn rlock_waits_for_a_lock_that_lives_on_the_upstream() {
 
 #[tokio::test]
 async fn rlock_needs_the_upstream_only_while_the_pattern_is_marked() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet).set("adopt", "lock:*,job:*")).await;
+    assert_eq!(proxy.command(&["SETNX", "lock:a", "me"]).await, Value::Integer(1));
+
+    fleet[3].kill();
+    granted(&proxy.command(&["RLOCK", "job:a", "30000"]).await);
+    assert!(proxy.command(&["RLOCK", "lock:a", "30000"]).await.is_error_with("UPSTREAMDOWN"));
+}
+
+#[tokio::test]
+async fn a_locks_only_address_sees_a_lock_in_any_database() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let port = free_port();
     let listener = format!("{{address: '127.0.0.1:{port}', locks_only: true}}");
     let proxy = start(adopting(&fleet).argument("--listen").argument(listener)).await;
-    let mut locks_only = ByteClient::connect(format!("127.0.0.1:{port}")).await;
+    let (mut native, mut adopted) = (ByteClient::connect(format!("127.0.0.1:{port}")).await, proxy.connect().await);
+    assert_eq!(adopted.call(&["SELECT", "5"]).await, Value::ok());
 
-    granted(&locks_only.call(&["RLOCK", "lock:a", "30000"]).await);
-    granted(&proxy.command(&["RLOCK", "lock:b", "30000"]).await);
-    assert!(!fleet[3].exists("lock:b").await);
+    for _ in 0..3 {
+        assert_eq!(adopted.call(&["SETNX", "lock:a", "me"]).await, Value::Integer(1));
+        assert!(native.call(&["RLOCK", "lock:a", "30000"]).await.is_null());
+        assert_eq!(adopted.call(&["DEL", "lock:a"]).await, Value::Integer(1));
 
-    assert_eq!(proxy.command(&["SETNX", "lock:c", "me"]).await, Value::Integer(1));
-    assert!(locks_only.call(&["RLOCK", "lock:c", "30000"]).await.is_error_with("ERR this name matches a pattern"));
-    granted(&locks_only.call(&["RLOCK", "job", "30000"]).await);
+        let lock = granted(&native.call(&["RLOCK", "lock:a", "30000", "WAIT", "30000"]).await);
+        assert_eq!(native.call(&["RUNLOCK", "lock:a", &lock.token]).await, Value::Integer(1));
+    }
 }
 
 #[tokio::test]
