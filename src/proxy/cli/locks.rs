@@ -26,6 +26,8 @@ use crate::limits::LISTED_LOCKS;
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for inspecting or breaking one lock.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for finding the client of a lock that is to be broken.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// ANSI sequence that moves the cursor to the top left and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
@@ -174,7 +176,7 @@ async fn break_one(proxies: &mut Proxies, key: &[u8], is_confirmed: bool) -> io:
 
 /// Returns the client that took the lock, if any proxy knows it. A lock can be broken without that.
 async fn client_of(mut proxy: Proxy, key: &[u8], holder: &str) -> Option<String> {
-    let listed = proxy.ask(&[b"RLOCKS", b"MATCH", &escaped(key), b"DETAILS"], INSPECT_TIMEOUT).await;
+    let listed = proxy.ask(&[b"RLOCKS", b"MATCH", &escaped(key), b"DETAILS"], CLIENT_TIMEOUT).await;
     let Ok(Answer::Array(locks)) = listed else { return None };
     let lock = locks.iter().flat_map(Fields::of).find(|lock| lock.text("holder") == holder)?;
     Some(lock.text("client"))

@@ -47,6 +47,11 @@ impl ReadServers {
 }
 
 impl Upstreams {
+    /// Whether two connections may reach different servers.
+    pub(crate) fn rotates_replicas(&self) -> bool {
+        self.replicas.as_ref().is_some_and(|replicas| replicas.servers().len() > 1)
+    }
+
     /// Health-checks the upstream's servers, and stores those that are best for reads in `read`: normally the replicas
     /// whose replication link is up. Returns one of them, preferring the server `current`, with the result of its
     /// check. If none is usable, returns `current` and an error.

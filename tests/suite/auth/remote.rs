@@ -165,9 +165,9 @@ async fn replicas_are_protected_only_if_all_have_a_password() {
         replica.replicate(&master).await;
     }
 
-    for (last, expected) in [(&second, "NOAUTH"), (&open, "DENIED")] {
+    for (last, expected) in [(with_password(&second.address()), "NOAUTH"), (open.address(), "DENIED")] {
         let port = free_port();
-        let upstream = [&master, &first, last].map(|server| with_password(&server.address())).join(",");
+        let upstream = [with_password(&master.address()), with_password(&first.address()), last].join(",");
         let listener = format!("{{address: '0.0.0.0:{port}', replicas: true}}");
         let options = options().await.set("upstream", upstream).argument("--listen").argument(listener);
         let _proxy = Proxy::start(PROXY, options).await;

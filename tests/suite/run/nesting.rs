@@ -54,7 +54,8 @@ async fn parallel_nested_runs_take_turns() {
 
 #[tokio::test]
 async fn a_nested_hold_delays_no_other_step() {
-    let script = r#"$RUN --hold 50s "$KEY" echo first; $RUN --wait 0 "$KEY" echo second"#;
+    let script = r#"begun=$(mktemp -u); mkfifo "$begun"; $RUN --hold 10m "$KEY" sh -c "echo first; echo > $begun" &
+        cat "$begun" > /dev/null; rm "$begun"; $RUN "$KEY" echo second; kill $!"#;
     assert_eq!(lines(&under_lock("", script).await), ["first", "second"]);
 }
 

@@ -163,6 +163,8 @@ impl Keeper {
             let report = self.work(&mut lock, CommandSetup { streams, group }, held_since).await;
             self.report(report);
         }
+        lock.release_turn().await;
+
         // `run` may want to keep the lock for longer than the command.
         while !matches!(lock.renew_during(self.orders.recv()).await, Some(Order::Release) | None) {}
         lock.release(terminate).await;

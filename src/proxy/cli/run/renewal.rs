@@ -80,9 +80,7 @@ impl KeptLock {
 
     /// Records that the lock is still needed until `end`, although the job has ended.
     pub(super) fn hold_until(&mut self, end: Moment) {
-        // A turn ends with its job: holding it would delay the other steps, even those of the next outer job.
-        let own = self.own.as_mut().filter(|_| self.joined.is_empty());
-        for lock in self.joined.iter_mut().chain(own) {
+        for lock in self.locks_mut() {
             lock.holding.end_job(now(), end);
         }
     }
@@ -130,12 +128,21 @@ impl KeptLock {
         }
     }
 
+    /// Releases a nested job's turn, once that job has ended. A hold on it would delay the other steps, even of the next outer job.
+    pub(super) async fn release_turn(&mut self) {
+        let Some(turn) = self.own.take_if(|_| !self.joined.is_empty()) else { return };
+        let (until, time_limit) = (turn.holding.until(), step_timeout(&turn));
+        let (mut client, lock, token) = turn.into_parts();
+        let _ =
+            self.renew_during(client.request(Command::Unlock { lock: &lock, token: &token }, time_limit, until)).await;
+    }
+
     /// Releases the lock, but not before the end of `--hold`. `terminate` receives this process's SIGTERM.
     pub(super) async fn release(self, terminate: Option<Listener>) {
         let Some(held) = self.own else { return };
         let rest = held.holding.hold_left(now());
         let until = held.holding.until();
-        let time_limit = RUN_STEP_TIMEOUT.min(held.holding.times().ttl / 6);
+        let time_limit = step_timeout(&held);
         let (mut client, lock, token) = held.into_parts();
 
         if until.remaining() < rest {
@@ -172,6 +179,10 @@ impl KeptLock {
         // The channel is closed once `run` is gone.
         let _ = self.reports.send(report);
     }
+}
+
+fn step_timeout(lock: &HeldLock<Link>) -> Duration {
+    RUN_STEP_TIMEOUT.min(lock.holding.times().ttl / 6)
 }
 
 /// Returns the proxy's maximum ttl, if its reply `error` is about a ttl that is out of range.

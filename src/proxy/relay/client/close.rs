@@ -382,6 +382,10 @@ pub(crate) struct Unblocker {
     has_warned: AtomicBool,
 }
 
+const HALF_CLOSE: &str =
+    "blocked clients are half-closed, and may lose an element if they have pipelined another request";
+const DELAY: &str = "blocked clients delay the shutdown, and may lose an element that arrives at its end";
+
 /// The upstream's response to `CLIENT UNBLOCK`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unblocked {
@@ -406,18 +410,16 @@ impl Unblocker {
             Some(Answer::Error(error)) => error,
             _ => return Unblocked::Failed,
         };
-        let (outcome, effect) = if error.starts_with(b"ERR Unknown subcommand") {
-            (
-                Unblocked::Unsupported,
-                "blocked clients are half-closed, and may lose an element if they have pipelined another request",
-            )
-        } else {
-            (Unblocked::Failed, "blocked clients delay the shutdown, and may lose an element that arrives at its end")
-        };
+        let is_unsupported = error.starts_with(b"ERR Unknown subcommand");
+        let cause = format!("the upstream refuses CLIENT UNBLOCK ({})", printable(&error, REASON_BYTES));
+        self.warn(&cause, if is_unsupported { HALF_CLOSE } else { DELAY });
+        if is_unsupported { Unblocked::Unsupported } else { Unblocked::Failed }
+    }
+
+    fn warn(&self, cause: &str, effect: &str) {
         if !self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!(answer = printable(&error, REASON_BYTES), "the upstream refuses CLIENT UNBLOCK: {effect}");
+            tracing::warn!("{cause}: {effect}");
         }
-        outcome
     }
 }
 
@@ -453,10 +455,16 @@ impl UpstreamRelay {
         let credentials = self.client_state.identity().credentials.clone();
         self.unblocking = Some(Box::pin(async move {
             let outcome = match id {
+                // The ID is unique only on one of them, and a replica pops nothing.
+                _ if upstreams.rotates_replicas() => Some(Unblocked::Unsupported),
                 ClientId::Known(id) => {
                     timeout(LINGERING_CLOSE, unblocker.unblock(&upstreams, id, credentials)).await.ok()
                 }
-                _ => None,
+                _ => {
+                    unblocker
+                        .warn("CLIENT UNBLOCK lacks the ID of a client that is denied CLIENT ID, or pipelines", DELAY);
+                    None
+                }
             };
             match outcome.unwrap_or(Unblocked::Failed) {
                 // Give the reply time to arrive. If the next command blocks too, or this one had not blocked yet, the

@@ -146,10 +146,16 @@ impl<'a> Listing<'a> {
     /// scanned in batches, and each name is inspected as RINSPECT would. While the set waits, all are scanned. Memory is
     /// bounded by the size of the listing, not by the number of locks.
     async fn fill(&mut self, command: &Rlocks) -> Result<(), String> {
-        // One listing at a time, because each opens connections to the primaries.
         let service = self.service;
-        let _turn = service.listing.acquire().await;
+        let named =
+            glob::literal(&command.pattern).and_then(|name| Resource::new(&name, service.limits.key_bytes).ok());
+        let primaries = (service.server_view(service.clock.now()).primaries)();
+        if let Some(name) = named.filter(|_| primaries.wait.is_none()) {
+            return self.add_named(name, command).await.map_err(NoQuorum::into_text);
+        }
 
+        // One scan at a time, because each opens connections to the primaries.
+        let _turn = service.listing.acquire().await;
         let snapshot = (service.server_view(service.clock.now()).primaries)();
         let is_incomplete = snapshot.wait.is_some();
         let is_readable = |primary: &PrimarySnapshot| {
@@ -159,12 +165,6 @@ impl<'a> Listing<'a> {
         let readable = snapshot.primaries.iter().filter(|primary| is_readable(primary)).count();
         if readable < snapshot.quorum.needed() && !is_incomplete {
             return Err(no_quorum());
-        }
-
-        let named =
-            glob::literal(&command.pattern).and_then(|name| Resource::new(&name, service.limits.key_bytes).ok());
-        if let Some(name) = named.filter(|_| !is_incomplete) {
-            return self.add_named(name, command).await.map_err(NoQuorum::into_text);
         }
 
         let mut missing = if is_incomplete { readable } else { snapshot.quorum.total() - snapshot.quorum.needed() + 1 };
@@ -200,6 +200,10 @@ impl<'a> Listing<'a> {
 
     /// Adds the holders of one lock and of its permits without a scan, whose time would grow with all other keys.
     async fn add_named(&mut self, name: Resource, command: &Rlocks) -> Result<(), NoQuorum> {
+        if self.visible.is_some_and(|visible| !visible.matches(name.as_bytes())) {
+            return Ok(());
+        }
+
         let mut records = self.service.coordinator.names_of_held_permits(&name, self.client).await?;
         records.push(name);
         self.add(records, command).await
