@@ -223,7 +223,7 @@ impl Canary {
                 COMPARISON,
                 "redis.call('get', key) ~= expected and (ttl == '1' or (redis.call('get', key) or ''):match('.*:') ~= expected:match('.*:'))",
             ),
-            (Self::CommitWithoutComparing, "take_over" | "take_over_many") => {
+            (Self::CommitWithoutComparing, "take_over") => {
                 (COMPARISON, "redis.call('get', key) ~= expected and (ttl ~= '1' or not redis.call('get', key))")
             }
             (Self::TombstoneIgnored, "reclaim") => ("redis.call('get', tombstone)", "nil"),

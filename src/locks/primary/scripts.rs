@@ -51,7 +51,6 @@ scripts! {
     STORE_STEP = "store_step",
     REFUTE_STEP = "refute_step",
     TAKE_OVER = "take_over",
-    TAKE_OVER_MANY = "take_over_many",
     TRIAL = "trial",
 }
 
@@ -81,7 +80,6 @@ const HELPERS: &[(&str, &str)] = &helpers![
     "repair",
     "seals",
     "step_report",
-    "take_over",
     "take_shared",
     "tokens",
     "votes",

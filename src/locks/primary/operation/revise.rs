@@ -4,13 +4,11 @@
 //! the grant and its ballots.
 
 use super::exchange::{changed, is_script_missing};
-use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, Replies, Script};
+use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
 use crate::lock::{Resource, Revision, TakeOverVote};
 use crate::primary::link::control::Dialect;
-use crate::primary::scripts::{ACCEPT, GroupScript, TAKE_OVER, TAKE_OVER_MANY};
+use crate::primary::scripts::{ACCEPT, TAKE_OVER};
 use crate::primary::{NoVoteReason, Ticket};
-
-static REPLACE_GROUP: GroupScript = GroupScript::on_records(&TAKE_OVER_MANY, 3);
 
 /// The operation that conditionally rewrites the record of an adopted lock: a compare-and-set, a Paxos accept, or an
 /// extension of its ttl.
@@ -33,10 +31,13 @@ impl Exchange for Revise {
 
     fn encode(&self, out: &mut Encoder<'_>) {
         match &*self.revision {
-            Revision::Replace { .. } => {
+            Revision::Replace { found, record } => {
                 out.script(&TAKE_OVER, 3);
-                self.encode_part(GroupPart::Key, out);
-                self.encode_part(GroupPart::Arguments, out);
+                out.key(&self.resource);
+                out.bulk(found.as_bytes());
+                out.bulk(record.as_bytes());
+                // The script keeps the longer of the two expiries.
+                out.integer(1);
             }
             Revision::Accept { record, ttl } | Revision::Prolong { record, ttl } => {
                 let prolongs = matches!(*self.revision, Revision::Prolong { .. });
@@ -48,24 +49,6 @@ impl Exchange for Revise {
                     out.bulk(b"prolong");
                 }
             }
-        }
-    }
-
-    /// Every release and renewal begins with a promise, which is a `Replace`.
-    fn group_script(&self, _dialect: Dialect) -> Option<&'static GroupScript> {
-        matches!(*self.revision, Revision::Replace { .. }).then_some(&REPLACE_GROUP)
-    }
-
-    fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
-        match (part, &*self.revision) {
-            (GroupPart::Key, _) => out.key(&self.resource),
-            (GroupPart::Arguments, Revision::Replace { found, record }) => {
-                out.bulk(found.as_bytes());
-                out.bulk(record.as_bytes());
-                // The script keeps the longer of the two expiries.
-                out.integer(1);
-            }
-            _ => {}
         }
     }
 

@@ -20,7 +20,7 @@ elseif adopted.promised(found) > adopted.promised(record) then
 end
 -- Only a new version may shorten the lock.
 if is_same_version then ttl = math.max(redis.call('pttl', key), tonumber(ttl)) end
--- The expiry comes first for the same reason as in lib/take_over.lua.
+-- The expiry comes first for the same reason as in take_over.lua.
 redis.call('pexpire', key, ttl)
 redis.call('set', key, record, 'px', ttl)
 return 1
