@@ -38,6 +38,17 @@ impl LockCode {
             Some(_) if self.is_aborted() => "none".into(),
             Some(watch) => watch.first.get().cloned().flatten().unwrap_or(FREE.into()),
         };
+        self.enclosed_if(watched, on_free)
+    }
+
+    /// Returns the request that deletes the lock which this code has `created` on the upstream, unless that has changed
+    /// since. Returns `None` if the code has created none.
+    pub fn undoing(&self, created: &[u8]) -> Option<Vec<Bytes>> {
+        let deletion = || Self::command("del", self.resource.clone());
+        (created != FREE).then(|| deletion().enclosed_if(Bytes::copy_from_slice(created), OnFree::Skip))
+    }
+
+    fn enclosed_if(&self, watched: Bytes, on_free: OnFree) -> Vec<Bytes> {
         let mut keys = vec![Bytes::copy_from_slice(self.resource.as_bytes())];
         let mut arguments = vec![if on_free == OnFree::Run { "begin" } else { "" }.into(), watched];
 
@@ -65,7 +76,7 @@ impl LockCode {
                 }
             }
         }
-        script.push(b'}');
+        script.extend(b", created()}");
 
         let is_read_only =
             matches!(&self.instructions[..], [Instruction::Script(_, call)] if call.access == Access::ReadOnly);

@@ -78,6 +78,11 @@ impl LockCode {
         self.command_names().any(|name| str::from_utf8(&name.to_ascii_lowercase()).is_ok_and(is_hash_command))
     }
 
+    /// Whether the code takes a free lock. Unlike [`Self::may_lock`], this also sees a command whose name a script builds.
+    pub fn takes_free_lock(&self, now_ms: Option<u64>) -> bool {
+        self.evaluate(None, now_ms).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(..)))
+    }
+
     /// Whether the code takes a free lock without giving it an expiry, as `SETNX` does.
     pub fn takes_without_expiry(&self, now_ms: Option<u64>) -> bool {
         self.evaluate(None, now_ms).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(_, None)))

@@ -35,7 +35,7 @@ pub const SCAN_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How often a command looks for a lock that moves between the upstream and the primaries.
 pub const PLACING_TRIES: usize = 16;
 /// How long a command that has taken a lock on the upstream waits for an `RLOCK` to withdraw its records.
-pub const NATIVE_ATTEMPT_TIME: Duration = Duration::from_secs(2);
+pub const NATIVE_ATTEMPT_TIME: Duration = Duration::from_millis(500);
 /// How often a waiting `RLOCK` looks whether a lock on the upstream has ended.
 pub const UPSTREAM_LOCK_POLL: Duration = Duration::from_millis(100);
 /// By how much a mark outlasts a lock on the upstream, whose command may be delayed.

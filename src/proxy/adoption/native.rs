@@ -2,7 +2,7 @@
 //!
 //! The request writes its records, and then reads the pattern's [mark](super::marks). If that is set, it looks for the lock in
 //! every database of the upstream. A command that takes the lock there reads the primaries afterwards, so at least one of the
-//! two sees the other. The proxy's own connections are used, since `RLOCK` needs no rights on the upstream.
+//! two sees the other, and gives up its lock. The proxy's own connections are used, since `RLOCK` needs no rights on the upstream.
 
 use std::sync::Arc;
 

@@ -35,9 +35,6 @@ const NEEDS_UPSTREAM: &str = "UPSTREAMDOWN this pattern may have locks on the up
 const LOST_UPSTREAM: &str = "UPSTREAMDOWN this lock lives on the upstream; the command may have run";
 const MOVING: &str = "the command was not run, because the lock kept moving between the upstream and the primaries";
 const TOO_SLOW: &str = "the command has outlasted its lock's shadow on the upstream";
-const OVERTAKEN: &str = "the lock was granted on the primaries while the command ran on the upstream";
-const UNCHECKED: &str =
-    "the command has run on the upstream, but the primaries have not confirmed that they lack the lock";
 const UPSTREAM_IS_PRIMARY: &str = "ERR the upstream is one of the primaries, so an adopted lock and its shadow would be one key: \
     give it a server of its own, or set `adopt_shadows: false`";
 const CONFLICT: &str =
@@ -85,11 +82,10 @@ pub(super) async fn serve(
 }
 
 async fn place(code: &LockCode, link: &UpstreamLink, adoption: &Adoption, client: &Arc<ClientPresence>) -> KeyOutcome {
-    let mut placing = Placing { code, link, adoption, client, may_lock: code.may_lock() };
+    let may_lock = code.may_lock() || code.takes_free_lock(adoption.coordinator.wall_clock_ms());
+    let placing = Placing { code, link, adoption, client, may_lock };
     let mut placed = Ok(None);
-    for tries in 0..PLACING_TRIES {
-        // A script that builds its command's name keeps finding the lock free, but may not take it.
-        placing.may_lock |= tries > 1;
+    for _ in 0..PLACING_TRIES {
         placed = placing.try_once().await;
         if !matches!(placed, Ok(None)) {
             break;
@@ -343,7 +339,7 @@ impl Placing<'_> {
         }
     }
 
-    /// Returns `None` if the key is a shadow, or is free and to be skipped.
+    /// Returns `None` if the key is a shadow, is free and to be skipped, or has been granted on the primaries meanwhile.
     async fn run_on_upstream(&self, on_free: OnFree) -> Placed {
         // A client that has sent EOF may still read, but must not keep its session for as long as the upstream hangs.
         let abandoned = async {
@@ -362,7 +358,7 @@ impl Placing<'_> {
 
         self.adoption.counters.adopted_upstream_commands.increment();
         let elements = elements_of(&reply, self.adoption.limits.reply_nesting).unwrap_or_default();
-        let [version, replies @ ..] = &elements[..] else {
+        let [version, rest @ ..] = &elements[..] else {
             return Err(self.code.as_own_error(&reply).unwrap_or(Reply::Relayed(reply)));
         };
 
@@ -371,8 +367,13 @@ impl Placing<'_> {
             return Err(Reply::NullArray);
         }
 
-        if on_free == OnFree::Run && self.may_lock {
-            self.outwait_native_attempt().await?;
+        let [replies @ .., created] = rest else { return Err(Reply::NullArray) };
+        if let Some(undoing) = self.code.undoing(text_in(created)) {
+            let is_alone = self.outwait_native_attempt().await;
+            if is_alone != Ok(true) {
+                self.link.ask_promptly(undoing).await;
+                return is_alone.map(|_| None);
+            }
         }
 
         let decoded = |(index, reply): (usize, &Bytes)| {
@@ -382,18 +383,17 @@ impl Placing<'_> {
         Ok(Some(KeyOutcome::unchanged(Ok(replies.iter().enumerate().map(decoded).collect()))))
     }
 
-    /// An [`RLOCK`](super::native) may have written its records since the primaries were read. It withdraws them, unless it has
-    /// looked at the upstream before this command ran there.
-    async fn outwait_native_attempt(&self) -> Result<(), Reply> {
+    /// Returns whether the primaries lack the lock that has just begun on the upstream. An [`RLOCK`](super::native) may have
+    /// written its records since they were read. It withdraws them, unless it has looked at the upstream too early.
+    async fn outwait_native_attempt(&self) -> Result<bool, Reply> {
         let deadline = Instant::now() + NATIVE_ATTEMPT_TIME;
-        // The command has run, so it may not be resent.
-        while !self.is_free_on_primaries().await.map_err(|_| failure(UNCHECKED, false))? {
+        while !self.is_free_on_primaries().await? {
             if Instant::now() >= deadline {
-                return Err(failure(OVERTAKEN, false));
+                return Ok(false);
             }
             sleep(UPSTREAM_LOCK_POLL / 10).await;
         }
-        Ok(())
+        Ok(true)
     }
 
     fn refuse(&self, error: CommandError) -> Reply {

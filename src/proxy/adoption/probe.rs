@@ -87,19 +87,26 @@ impl UpstreamProbe {
         let mut server = self.connect().await?;
         let mut longest = None;
         for database in 0_u32.. {
-            // A server without `SELECT` has one database.
-            match ask(&mut server, &[b"SELECT", database.to_string().as_bytes()]).await? {
-                Answer::Error(error) if error.starts_with(b"ERR") && database > 0 => break,
-                Answer::Error(error) if !error.starts_with(b"ERR") => return None,
-                _ => longest = longest.max(scan(&mut server, pattern, adopt).await?),
+            if !select(&mut server, database).await? {
+                break;
             }
+            longest = longest.max(scan(&mut server, pattern, adopt).await?);
         }
         Some(longest)
     }
 
-    /// Whether the upstream shows `key` in its configured database. Returns `None` if it does not answer.
+    /// Whether the upstream shows `key` in any database. Returns `None` if it does not answer.
     pub(super) async fn has_key(&self, key: &[u8]) -> Option<bool> {
-        Some(ask(&mut self.connect().await?, &[b"EXISTS", key]).await? == Answer::Integer(1))
+        let mut server = self.connect().await?;
+        let mut database = 0;
+        // The configured database comes first, since the user may be denied `SELECT`.
+        while ask(&mut server, &[b"EXISTS", key]).await? != Answer::Integer(1) {
+            if select(&mut server, database).await != Some(true) {
+                return Some(false);
+            }
+            database += 1;
+        }
+        Some(true)
     }
 
     /// Whether a lock lives under `key` in any database. Returns `None` if the upstream does not tell.
@@ -142,6 +149,15 @@ impl UpstreamProbe {
         let upstreams = Arc::clone(self.upstreams.as_ref().filter(|upstreams| !upstreams.is_hung())?);
         let opened = upstreams.open(ConnectOptions::default()).await.ok()?;
         Some(Conversation::new(opened.line, LISTED_LOCKS_BYTES, 2))
+    }
+}
+
+/// Returns whether the database exists, or `None` if the server does not tell. One without `SELECT` has one database.
+async fn select(server: &mut Conversation<Line>, database: u32) -> Option<bool> {
+    match ask(server, &[b"SELECT", database.to_string().as_bytes()]).await? {
+        Answer::Error(error) if error.starts_with(b"ERR") => Some(database == 0),
+        Answer::Error(_) => None,
+        _ => Some(true),
     }
 }
 

@@ -199,9 +199,11 @@ async fn a_script_may_get_its_commands_as_arguments() {
 async fn an_upstream_that_is_a_primary_is_refused_under_any_name() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let alias = support::Relay::start(fleet[0].address());
-    let proxy = start(adopting(&fleet).set("upstream", alias.address())).await;
-    proxy.wait_for_log("the upstream is one of the primaries").await;
-    assert!(take(&proxy, "lock:a", "me").await.is_error_with("ERR the upstream is one of the primaries"));
+    for upstream in [alias.address(), format!("redis://{}/1", alias.address())] {
+        let proxy = start(adopting(&fleet).set("upstream", upstream)).await;
+        proxy.wait_for_log("the upstream is one of the primaries").await;
+        assert!(take(&proxy, "lock:a", "me").await.is_error_with("ERR the upstream is one of the primaries"));
+    }
 }
 
 #[tokio::test]

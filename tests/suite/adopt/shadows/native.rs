@@ -1,9 +1,12 @@
 //! `RLOCK` on a key that matches a pattern of `adopt`.
 
-use futures_util::future::join_all;
-use support::{ByteClient, Fleet, Kind, Value, free_port};
+use std::time::Duration;
 
-use super::{adopting, release, takes_directly};
+use futures_util::{StreamExt, stream};
+use support::{ByteClient, Fault, Fleet, Kind, Relay, Value, free_port};
+use tokio::time::sleep;
+
+use super::{adopting, release, take, takes_directly, vanishes};
 use crate::common::{granted, start};
 
 #[tokio::test]
@@ -58,22 +61,41 @@ async fn a_locks_only_address_sees_a_lock_in_any_database() {
 }
 
 #[tokio::test]
+async fn a_script_that_builds_its_command_excludes_rlock() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:claim", "me").await, Value::ok());
+
+    let mut other = proxy.connect().await;
+    other.call(&["SELECT", "1"]).await;
+    let built = "return redis.call('s' .. 'et', KEYS[1], 'me', 'nx', 'px', 50000)";
+    assert_eq!(other.call(&["EVAL", built, "1", "lock:a"]).await, Value::ok());
+    assert!(proxy.command(&["RLOCK", "lock:a", "30000"]).await.is_null());
+}
+
+/// The `SETNX` is slow on its way to the upstream, so `RLOCK` often looks there too early.
+#[tokio::test]
 async fn of_an_rlock_and_a_setnx_at_once_at_most_one_wins() {
     let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxies = [start(adopting(&fleet)).await, start(adopting(&fleet)).await];
+    let distant = Relay::start(fleet[3].address());
+    distant.set_both(Fault::Delay { latency: Duration::from_millis(10), jitter: Duration::ZERO });
+    let proxies = [start(adopting(&fleet)).await, start(adopting(&fleet).set("upstream", distant.address())).await];
 
-    let race = async |worker: usize| {
+    let race = async |lead_ms: u64| {
         let (mut native, mut adopted) = (proxies[0].connect().await, proxies[1].connect().await);
-        let mut wins = 0;
-        for round in 0..50 {
-            let key = format!("lock:{worker}:{round}");
-            let (rlock, setnx) = (["RLOCK", &key, "30000"], ["SETNX", &key, "me"]);
-            let (grant, set) = tokio::join!(native.call(&rlock), adopted.call(&setnx));
-            let winners = usize::from(matches!(grant, Value::Array(_))) + usize::from(set == Value::Integer(1));
-            assert!(winners <= 1, "{key}");
-            wins += winners;
+        let key = format!("lock:{lead_ms}");
+        adopted.call(&["GET", &key]).await;
+        adopted.send(&["SETNX", &key, "me"]).await;
+        sleep(Duration::from_millis(lead_ms)).await;
+
+        let is_granted = !native.call(&["RLOCK", &key, "30000"]).await.is_null();
+        let is_set = adopted.read_reply().await.integer() == 1;
+        assert!(!(is_granted && is_set), "{key}");
+        if !is_set {
+            vanishes(&fleet[3], &key).await;
         }
-        wins
+        usize::from(is_granted || is_set)
     };
-    assert!(join_all((0..4).map(race)).await.iter().sum::<usize>() > 150);
+    let wins: Vec<usize> = stream::iter(0..60).map(race).buffered(4).collect().await;
+    assert!(wins.iter().sum::<usize>() > 40, "{wins:?}");
 }
