@@ -15,7 +15,7 @@
 //! - `incomplete`: present only after a data loss. A lock that has not been reclaimed is missing, although it may be
 //!   held.
 //! - `all_waiters`: present only while clients wait. It is their number at all proxies, as far as notices have reached
-//!   this one.
+//!   this one. An `RMLOCK` at another proxy counts only for the keys that it currently waits for.
 
 use std::time::Duration;
 

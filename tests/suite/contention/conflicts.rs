@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use support::{Fleet, Kind, Proxy, eventually};
 
-use super::{Contender, PERMIT, PLAIN, SEVERAL, counted, one_site, patiently};
+use super::{Contender, PERMIT, PLAIN, SEVERAL, count, counted, one_site, patiently};
 use crate::common::{LONGEST_TTL, PROXY, admin_address, get_until, granted, patient, settled, start};
 
 /// Starts a holder and a waiter for `job`, and waits until `other` knows of that waiter.
@@ -43,7 +43,12 @@ async fn a_crowd_of_waiting_rmlocks_leaves_its_free_key_to_others() {
         granted(&proxy.command(&["RLOCK", &held, LONGEST_TTL]).await);
         crowd.push(Contender::waiter(proxy, &format!("RMLOCK 2 KEY {held} 60000"), "free").await);
     }
-    counted(&sites.proxies[1], "free", "all_waiters", CROWD).await;
+    for proxy in &sites.proxies {
+        counted(proxy, "free", "waiters", CROWD / 2).await;
+    }
+    // Each waits for only one of its held keys, and other proxies count it only there.
+    let has_heard = async || count(&sites.proxies[1], "free", "all_waiters").await > CROWD / 2;
+    eventually(has_heard, "the other proxy's notice").await;
 
     opener.release().await;
     granted(&sites.proxies[1].command(&["RLOCK", "free", LONGEST_TTL, "WAIT", "10000"]).await);
