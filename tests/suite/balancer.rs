@@ -104,7 +104,8 @@ impl Balanced {
 
 #[tokio::test]
 async fn the_grant_for_a_client_that_has_left_is_withdrawn() {
-    let balanced = Balanced::start().await;
+    // Only one thread handles the events of two connections in order.
+    let balanced = Balanced::start_with(&SHIPPED.replace("\nglobal\n", "\nglobal\n  nbthread 1\n")).await;
     let mut client = balanced.connect_to_first().await;
     let proxy = &balanced.proxies[0];
 
