@@ -89,7 +89,7 @@ use self::permissions::Permissions;
 use self::probe::UpstreamProbe;
 use self::rehearsals::Rehearsals;
 pub(crate) use self::run::{AdoptedReply, Outcome, run};
-use self::switches::Switches;
+use self::switches::{ANY_PATTERN, Stage, Switches};
 use self::warnings::LogOnce;
 use crate::config::{Config, Limits};
 use crate::limits::SURVEY_PERIOD;
@@ -162,6 +162,21 @@ impl Adoption {
 
     pub(crate) fn has_patterns(&self) -> bool {
         self.adopt.is_some()
+    }
+
+    pub(crate) fn has_pattern(&self, text: &[u8]) -> bool {
+        self.switches.find(text).is_some()
+    }
+
+    /// Whether the commands on `key` go to the upstream unchanged.
+    pub(crate) fn relays(&self, key: &[u8]) -> bool {
+        self.switches.stage_of(key) == Stage::Relayed
+    }
+
+    /// Returns the prefix of the primaries' keys that name the patterns in use, if this upstream is known to have any.
+    pub(crate) async fn prefix_of_patterns_in_use(&self) -> Option<Vec<u8>> {
+        let flag = self.switches.in_use_flag(ANY_PATTERN);
+        self.locks.read_flag(&flag).await.ok()?.map(|_| AdoptedLocks::key_of_flag(&flag))
     }
 
     /// Returns the interceptor for a new client, if there are patterns.

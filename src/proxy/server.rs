@@ -32,7 +32,7 @@ use crate::limits::{
 };
 use crate::local::Snapshot;
 use crate::relay::{LACKS_PASSWORD, Upstreams};
-use crate::session::{ServerInfo, Service};
+use crate::session::{MissingPattern, ServerInfo, Service, check_patterns};
 use crate::telemetry::Level;
 use crate::{admin, session};
 
@@ -105,8 +105,8 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// A [service](Self::as_service) stops early if its set turns out to be in other slots of the cluster.
-    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), OtherSlots> {
+    /// A [service](Self::as_service) stops early if its configuration turns out not to fit the set.
+    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), Mismatch> {
         let Self { config, listeners, admin, addresses, clock, run_id, descriptor_limit, renewal, mut reloads } = self;
         let counters = Arc::new(Counters::default());
         let drain = Drain::default();
@@ -144,7 +144,7 @@ impl Server {
             tasks.spawn(Arc::clone(upstreams).run_health_checks(drain.clone()));
         }
         let _adoption = tokio::select! {
-            adoption = prepare(&service, &primaries, &notices, config.connect_timeout) => adoption,
+            adoption = prepare(&service, &primaries, &notices, config.connect_timeout) => adoption?,
             () = &mut shutdown => return Ok(()),
         };
         let services = Services::new(&service, replicas);
@@ -161,7 +161,7 @@ impl Server {
         let outcome = loop {
             tokio::select! {
                 () = &mut shutdown => break Ok(()),
-                refusal = primaries.refusal(), if is_service => break Err(refusal),
+                refusal = primaries.refusal(), if is_service => break Err(refusal.into()),
                 Reload { config, pending } = next(&mut reloads) => {
                     services.reconfigure(&config, max_clients(&config, descriptor_limit));
                     reload_max_ttl(&config, &service.coordinator, &primaries).await;
@@ -184,6 +184,15 @@ impl Server {
         }
         outcome
     }
+}
+
+/// Why a proxy's configuration does not fit what the primaries store.
+#[derive(Debug, thiserror::Error)]
+pub enum Mismatch {
+    #[error(transparent)]
+    Slots(#[from] OtherSlots),
+    #[error(transparent)]
+    Pattern(#[from] MissingPattern),
 }
 
 /// Lets each link make one connection attempt before the first command arrives.
@@ -316,11 +325,21 @@ fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Optio
 }
 
 /// Waits for what the first client needs, and returns the tasks for adopted locks.
-async fn prepare(service: &Service, primaries: &Primaries, notices: &NoticeListeners, limit: Duration) -> JoinSet<()> {
+async fn prepare(
+    service: &Arc<Service>,
+    primaries: &Primaries,
+    notices: &NoticeListeners,
+    limit: Duration,
+) -> Result<JoinSet<()>, MissingPattern> {
     settle(primaries, notices, limit).await;
     let adoption = start_adoption(service);
-    let _ = timeout(limit, service.adoption.prepare()).await;
-    adoption
+    let (_, checked) = tokio::join!(timeout(limit, service.adoption.prepare()), check_patterns(service, primaries));
+
+    if checked.is_err() {
+        service.adoption.leave();
+        let _ = timeout(limit, primaries.drained()).await;
+    }
+    checked.map(|()| adoption)
 }
 
 /// Starts the tasks for adopted locks. A proxy without patterns takes part too, since the others must know of it.

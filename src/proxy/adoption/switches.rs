@@ -34,6 +34,9 @@ use super::probe::UpstreamProbe;
 use crate::command::CommandError;
 use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SCAN_PAUSE_MAX, SWITCH_READ_TIME};
 
+/// In place of a pattern, names the flag that is set while any is in use. It spares the other sets a scan at each start.
+pub(super) const ANY_PATTERN: &[u8] = b"";
+
 /// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
@@ -395,10 +398,13 @@ impl Switches {
 
     /// Keeps the proxies of this upstream from relaying `pattern`, once they have read the flag.
     pub(super) async fn extend_use(&self, pattern: &[u8]) -> Result<(), String> {
-        self.locks.extend_flag(&self.in_use_flag(pattern), self.in_use_time(), 0).await
+        for pattern in [ANY_PATTERN, pattern] {
+            self.locks.extend_flag(&self.in_use_flag(pattern), self.in_use_time(), 0).await?;
+        }
+        Ok(())
     }
 
-    fn in_use_flag(&self, pattern: &[u8]) -> Vec<u8> {
+    pub(super) fn in_use_flag(&self, pattern: &[u8]) -> Vec<u8> {
         [b"in-use:", self.upstream.tag().as_bytes(), b":", pattern].concat()
     }
 

@@ -9,6 +9,7 @@ use crate::common::{PROXY, ended, former, patient, start, voters};
 
 mod marks;
 mod native;
+mod patterns;
 mod rights;
 
 /// The fourth server is the upstream.

@@ -1,0 +1,98 @@
+//! A proxy does not start without a pattern whose locks are held on the primaries.
+
+use support::{Cluster, Feature, Fleet, Kind, Proxy, ProxyOptions, Value, free_port};
+
+use super::{adopting, lacking};
+use crate::adopt::hashes::ENTER;
+use crate::adopt::{release, take};
+use crate::cluster::options;
+use crate::common::{PROXY, patient, start};
+
+async fn assert_refused(options: ProxyOptions, lock: &str) {
+    let (status, log) = Proxy::fails(PROXY, free_port(), &options).await;
+    assert_eq!(status.code(), Some(78), "{log}");
+    assert!(log.contains(&format!("lock '{lock}' is held")) && log.contains("add 'lock:*' to `adopt`"), "{log}");
+}
+
+async fn assert_serves(options: ProxyOptions) {
+    assert_eq!(start(options).await.command(&["SET", "data", "text"]).await, Value::ok());
+}
+
+#[tokio::test]
+async fn a_pattern_cannot_be_dropped_while_its_lock_is_held() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+
+    assert_refused(lacking(&fleet), "lock:a").await;
+    assert_refused(lacking(&fleet).set("adopt", "lock:b*,job:*"), "lock:a").await;
+    assert_refused(lacking(&fleet).set("adopt_pending", "lock*"), "lock:a").await;
+    assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "50000"]).await, Value::Integer(1));
+
+    assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
+    assert_serves(lacking(&fleet)).await;
+}
+
+#[tokio::test]
+async fn the_only_proxy_needs_its_pattern_after_a_crash() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    let prefixed = |options: ProxyOptions| options.set("key_prefix", "a*b:");
+    let proxy = start(prefixed(adopting(&fleet))).await;
+    proxy.command(&["EVAL", ENTER, "1", "lock:hash", "me", "50000"]).await;
+    proxy.kill();
+    proxy.wait_exit().await;
+    fleet[0].kill();
+    assert_refused(prefixed(lacking(&fleet)), "lock:hash").await;
+
+    // The remedy in the message.
+    let proxy = Proxy::start(PROXY, prefixed(lacking(&fleet).set("adopt_pending", "lock:*"))).await;
+    assert_eq!(proxy.command(&["DEL", "lock:hash"]).await, Value::Integer(1));
+    Proxy::start(PROXY, prefixed(lacking(&fleet))).await.wait_ready().await;
+}
+
+#[tokio::test]
+async fn a_missing_pattern_is_found_on_a_cluster() {
+    let kind = Kind::any_with(Feature::ClusterBus);
+    let (cluster, upstream) = tokio::join!(Cluster::start(kind, 3, 0), Fleet::start(kind, 1));
+    let lacking = options(cluster.seeds()).set("upstream", upstream[0].address());
+    let proxy = start(lacking.clone().set("adopt", "lock:*")).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert_refused(lacking, "lock:a").await;
+}
+
+#[tokio::test]
+async fn a_proxy_that_strands_no_holder_starts() {
+    let fleet = Fleet::start(Kind::any(), 5).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert!(!proxy.command(&["RLOCK", "lock:native", "50000"]).await.is_null());
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+
+    assert_serves(lacking(&fleet).set("upstream", fleet[4].address())).await;
+    assert_serves(lacking(&fleet).set("adopt", "lock*")).await;
+    assert_serves(lacking(&fleet).set("adopt_pending", "lock:*")).await;
+    start(patient(&fleet.addresses()[..3])).await.wait_ready().await;
+
+    // Neither a lock of `RLOCK` nor one on the upstream needs the pattern.
+    assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
+    assert_eq!(proxy.command(&["SETNX", "lock:b", "me"]).await, Value::Integer(1));
+    assert_serves(lacking(&fleet)).await;
+}
+
+#[tokio::test]
+async fn a_proxy_relays_although_no_primary_answers() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    start(adopting(&fleet)).await.wait_ready().await;
+    for primary in 0..3 {
+        fleet[primary].pause();
+    }
+
+    let proxy = Proxy::start(PROXY, lacking(&fleet)).await;
+    assert_eq!(proxy.command(&["SET", "data", "text"]).await, Value::ok());
+}
+
+#[tokio::test]
+async fn a_set_that_adopts_nothing_is_not_scanned() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    assert_serves(lacking(&fleet)).await;
+    assert_eq!(fleet[0].calls("scan").await, 0);
+}
