@@ -10,6 +10,7 @@
 //! | `placing` | Finds where a lock lives with the `guard`, whose `permissions` are kept, and updates its shadow |
 //! | `native` | Keeps `RLOCK` from granting a lock that lives on the upstream |
 //! | `switches` | Decides where a pattern's new locks begin, from what the `peers` say and a `probe` finds |
+//! | `startup` | Keeps a proxy from starting without a pattern whose locks are held |
 //! | `marks`, `claims` | Keep other facts about a pattern on the primaries |
 //! | `rehearsals`, `report` | Serve `adopt switch` |
 //! | `warnings` | Counts and logs |
@@ -19,6 +20,7 @@
 //! The manual has the main ones. These are rarer:
 //!
 //! - The reply to a refused acquisition may show the ttl or value of another that is in flight, even if that fails too.
+//!   So may a read, while a take on the upstream races with an `RLOCK`.
 //! - A command that returns `TRYAGAIN` takes effect once or not at all, and a release may do so after the reply.
 //! - A lock lasts at least its ttl. Unless the primaries stall, it outlasts that by at most the allowance for clock
 //!   drift, plus 50 ms or three round trips.
@@ -68,6 +70,7 @@ mod probe;
 mod rehearsals;
 pub(crate) mod report;
 mod run;
+mod startup;
 mod survey;
 mod switches;
 mod warnings;
@@ -89,7 +92,8 @@ use self::permissions::Permissions;
 use self::probe::UpstreamProbe;
 use self::rehearsals::Rehearsals;
 pub(crate) use self::run::{AdoptedReply, Outcome, run};
-use self::switches::{ANY_PATTERN, Stage, Switches};
+pub use self::startup::MissingPattern;
+use self::switches::Switches;
 use self::warnings::LogOnce;
 use crate::config::{Config, Limits};
 use crate::limits::SURVEY_PERIOD;
@@ -162,21 +166,6 @@ impl Adoption {
 
     pub(crate) fn has_patterns(&self) -> bool {
         self.adopt.is_some()
-    }
-
-    pub(crate) fn has_pattern(&self, text: &[u8]) -> bool {
-        self.switches.find(text).is_some()
-    }
-
-    /// Whether the commands on `key` go to the upstream unchanged.
-    pub(crate) fn relays(&self, key: &[u8]) -> bool {
-        self.switches.stage_of(key) == Stage::Relayed
-    }
-
-    /// Returns the prefix of the primaries' keys that name the patterns in use, if this upstream is known to have any.
-    pub(crate) async fn prefix_of_patterns_in_use(&self) -> Option<Vec<u8>> {
-        let flag = self.switches.in_use_flag(ANY_PATTERN);
-        self.locks.read_flag(&flag).await.ok()?.map(|_| AdoptedLocks::key_of_flag(&flag))
     }
 
     /// Returns the interceptor for a new client, if there are patterns.

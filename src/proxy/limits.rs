@@ -33,7 +33,7 @@ pub const CLAIM_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause between attempts to scan the upstream for a pattern's locks.
 pub const SCAN_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 /// How often a command looks for a lock that moves between the upstream and the primaries.
-pub const PLACING_TRIES: usize = 16;
+pub const PLACING_TRIES: u32 = 16;
 /// How long a command that has taken a lock on the upstream waits for an `RLOCK` to withdraw its records.
 pub const NATIVE_ATTEMPT_TIME: Duration = Duration::from_millis(500);
 /// How often a waiting `RLOCK` looks whether a lock on the upstream has ended.
@@ -42,6 +42,10 @@ pub const UPSTREAM_LOCK_POLL: Duration = Duration::from_millis(100);
 pub const MARK_SLACK: Duration = Duration::from_secs(2);
 /// How long a mark lasts after the last command on a lock without an expiry.
 pub const MARK_MAX_TIME: Duration = Duration::from_secs(24 * 3_600);
+/// How much earlier a flag may end than one that was written before it, since the primaries' time is only an estimate.
+pub const FLAG_JITTER_MS: u64 = 50;
+/// How long each search of a starting proxy may take, for patterns that it lacks and for their locks.
+pub const PATTERN_SEARCH_TIME: Duration = Duration::from_secs(20);
 /// The minimum time for which the primaries remember that a pattern is in use. Proxies that start within it do not wait for the scan.
 pub const IN_USE_TIME: Duration = Duration::from_secs(20 * 60);
 /// Maximum number of other proxies whose patterns are known, and of their messages that are queued.

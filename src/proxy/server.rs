@@ -25,6 +25,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+pub use crate::adoption::MissingPattern;
 use crate::config::{Address, Changes, Config, Effective, Listen, PrimaryAddress, Sources, Upstream, UpstreamSharing};
 use crate::drain::Drain;
 use crate::limits::{
@@ -32,7 +33,7 @@ use crate::limits::{
 };
 use crate::local::Snapshot;
 use crate::relay::{LACKS_PASSWORD, Upstreams};
-use crate::session::{MissingPattern, ServerInfo, Service, check_patterns};
+use crate::session::{ServerInfo, Service};
 use crate::telemetry::Level;
 use crate::{admin, session};
 
@@ -324,33 +325,24 @@ fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Optio
     tasks
 }
 
-/// Waits for what the first client needs, and returns the tasks for adopted locks.
+/// Waits for what the first client needs, and returns the tasks for adopted locks. A proxy without patterns has them too, since
+/// the others must know of it.
 async fn prepare(
-    service: &Arc<Service>,
+    service: &Service,
     primaries: &Primaries,
     notices: &NoticeListeners,
     limit: Duration,
 ) -> Result<JoinSet<()>, MissingPattern> {
     settle(primaries, notices, limit).await;
-    let adoption = start_adoption(service);
-    let (_, checked) = tokio::join!(timeout(limit, service.adoption.prepare()), check_patterns(service, primaries));
-
-    if checked.is_err() {
-        service.adoption.leave();
-        let _ = timeout(limit, primaries.drained()).await;
-    }
-    checked.map(|()| adoption)
-}
-
-/// Starts the tasks for adopted locks. A proxy without patterns takes part too, since the others must know of it.
-fn start_adoption(service: &Service) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     if let Some(upstreams) = &service.upstreams {
         let clients = Arc::clone(&service.clients);
         tasks.spawn(Arc::clone(upstreams).report_hangs(move || clients.wake_all()));
-        service.adoption.start(&mut tasks);
+        service.adoption.check_patterns(primaries, || service.adoption.start(&mut tasks)).await?;
     }
-    tasks
+
+    let _ = timeout(limit, service.adoption.prepare()).await;
+    Ok(tasks)
 }
 
 /// Raises the soft file descriptor limit to the hard limit. Returns the limit now in effect.

@@ -48,8 +48,6 @@ pub(crate) use self::accept::accept_loop;
 use self::closing::{Activity, Expiry, Idle};
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
 pub(crate) use self::operators::listing::{Overview, overview};
-pub use self::operators::patterns::MissingPattern;
-pub(crate) use self::operators::patterns::check_patterns;
 use self::protection::Origin;
 use self::refresh::Refresh;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};

@@ -260,6 +260,8 @@ impl Placing<'_> {
         self.mark(left, lacks_expiry).await?;
         let is_free = self.is_free_on_primaries().await?;
         if !is_free && !is_other_database {
+            // The tries outlast a take that an `RLOCK` has overtaken, and that is about to be undone.
+            sleep(2 * NATIVE_ATTEMPT_TIME / PLACING_TRIES).await;
             return Ok(None);
         }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
-use redlock_adopt::{Adopt, shown};
+use redlock_adopt::{Adopt, ScriptDigest, shown};
 use redlock_core::lock::Resource;
 use redlock_locks::adopted::AdoptedLocks;
 use redlock_locks::entropy::{Entropy, SystemEntropy};
@@ -32,10 +32,7 @@ use super::claims::Claim;
 use super::marks::Mark;
 use super::probe::UpstreamProbe;
 use crate::command::CommandError;
-use crate::limits::{IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SCAN_PAUSE_MAX, SWITCH_READ_TIME};
-
-/// In place of a pattern, names the flag that is set while any is in use. It spares the other sets a scan at each start.
-pub(super) const ANY_PATTERN: &[u8] = b"";
+use crate::limits::{FLAG_JITTER_MS, IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SCAN_PAUSE_MAX, SWITCH_READ_TIME};
 
 /// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,6 +92,8 @@ struct Facts {
     coverage: Coverage,
     /// Whether a scan for the upstream's locks has been completed.
     is_scanned: bool,
+    /// Whether this proxy has stored that the pattern is in use, since another last relayed it.
+    is_use_stored: bool,
     /// When a lock was last renewed on the primaries while none could begin there.
     renewed_at: Option<Instant>,
 }
@@ -253,6 +252,7 @@ impl Switches {
         facts.is_served |= company.adopts;
         if company.relays {
             facts.coverage = Coverage::Outdated;
+            facts.is_use_stored = false;
         } else if company.adopts_without_shadows {
             facts.coverage = Coverage::Complete;
         }
@@ -317,8 +317,12 @@ impl Switches {
 
     /// Returns whether the primaries have answered for all patterns.
     pub(super) async fn update_all(&self) -> bool {
-        let patterns = self.patterns.iter().filter(|_| self.adopt.has_shadows);
-        join_all(patterns.map(|pattern| self.update(pattern))).await.iter().all(Result::is_ok)
+        join_all(self.patterns.iter().map(|pattern| self.update(pattern))).await.iter().all(Result::is_ok)
+    }
+
+    /// Reads what the primaries store about each pattern, and changes nothing there.
+    pub(super) async fn read_all(&self) -> Result<(), String> {
+        try_join_all(self.patterns.iter().map(|pattern| self.read(pattern))).await.map(drop)
     }
 
     /// Returns how many patterns may have locks on the upstream. One that has not been scanned, or whose mark cannot be read, counts.
@@ -344,24 +348,33 @@ impl Switches {
         }
 
         let _turn = pattern.updating.lock().await;
-        let flag = self.in_use_flag(&pattern.text);
-        let (is_switched, in_use) =
-            tokio::try_join!(self.locks.is_switched(&pattern.text), self.locks.read_flag(&flag))?;
-        Self::note_stored(pattern, is_switched, in_use.is_some());
+        let use_left = self.read(pattern).await?;
 
-        if pattern.stage() == Stage::Undecided {
+        let is_undecided = || self.adopt.has_shadows && pattern.stage() == Stage::Undecided;
+        if is_undecided() {
             sleep_until(met_by).await;
         }
-        if pattern.stage() == Stage::Undecided {
+        if is_undecided() {
             let was_relayed = pattern.facts().coverage == Coverage::Outdated;
             self.cover(pattern, was_relayed).await?;
         }
 
-        let is_ending = in_use.is_none_or(|flag| flag.left < self.in_use_time() / 2);
-        if (pattern.stage() == Stage::Primaries || pattern.has_recent_renewal()) && is_ending {
+        let is_in_use = !self.adopt.has_shadows || pattern.stage() == Stage::Primaries || pattern.has_recent_renewal();
+        let is_due = use_left < Some(self.in_use_time() / 2) || !pattern.facts().is_use_stored;
+        if is_in_use && is_due {
             self.extend_use(&pattern.text).await?;
+            pattern.facts().is_use_stored = true;
         }
         Ok(())
+    }
+
+    /// Notes what the primaries store about `pattern`. Returns how long it stays in use.
+    async fn read(&self, pattern: &Pattern) -> Result<Option<Duration>, String> {
+        let flag = self.in_use_flag(&pattern.text);
+        let (is_switched, in_use) =
+            tokio::try_join!(self.locks.is_switched(&pattern.text), self.locks.read_flag(&flag))?;
+        Self::note_stored(pattern, is_switched, in_use.is_some());
+        Ok(in_use.map(|flag| flag.left))
     }
 
     fn note_stored(pattern: &Pattern, is_switched: bool, is_in_use: bool) {
@@ -398,13 +411,35 @@ impl Switches {
 
     /// Keeps the proxies of this upstream from relaying `pattern`, once they have read the flag.
     pub(super) async fn extend_use(&self, pattern: &[u8]) -> Result<(), String> {
-        for pattern in [ANY_PATTERN, pattern] {
-            self.locks.extend_flag(&self.in_use_flag(pattern), self.in_use_time(), 0).await?;
-        }
-        Ok(())
+        let extend = async |flag: Vec<u8>| self.locks.extend_flag(&flag, self.in_use_time(), 0).await;
+        let [any, own] = self.configuration_flags();
+        tokio::try_join!(extend(self.in_use_flag(pattern)), extend(any))?;
+        extend(own).await
     }
 
-    pub(super) fn in_use_flag(&self, pattern: &[u8]) -> Vec<u8> {
+    /// Whether a pattern is in use, and the last proxy that has stored that had other patterns than this one.
+    pub(super) async fn have_patterns_changed(&self) -> Result<bool, String> {
+        let [any, own] = self.configuration_flags();
+        let (any, own) = tokio::try_join!(self.locks.read_flag(&any), self.locks.read_flag(&own))?;
+        Ok(own.map(|flag| flag.end_ms + FLAG_JITTER_MS) < any.map(|flag| flag.end_ms))
+    }
+
+    /// Returns the flag that every proxy of this upstream extends, and the one that those with the same patterns extend after it.
+    fn configuration_flags(&self) -> [Vec<u8>; 2] {
+        let mut digests: Vec<_> = self.patterns.iter().map(|it| ScriptDigest::of(&it.text).to_string()).collect();
+        digests.sort_unstable();
+
+        let any = format!("patterns:{}", self.upstream.tag());
+        let own = format!("{any}:{}", ScriptDigest::of(digests.concat().as_bytes()));
+        [any.into(), own.into()]
+    }
+
+    /// Returns what precedes the pattern in the key of its flag that it is in use.
+    pub(super) fn prefix_of_flags(&self) -> Vec<u8> {
+        AdoptedLocks::key_of_flag(&self.in_use_flag(b""))
+    }
+
+    fn in_use_flag(&self, pattern: &[u8]) -> Vec<u8> {
         [b"in-use:", self.upstream.tag().as_bytes(), b":", pattern].concat()
     }
 

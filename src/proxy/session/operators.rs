@@ -7,7 +7,6 @@
 mod details;
 pub(crate) mod listing;
 mod objections;
-pub(crate) mod patterns;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -88,7 +87,7 @@ pub(super) async fn apply_primaries(
 
     let mut sentence = applied.to_string();
     if matches!(applied, Applied::Planned(..) | Applied::PlannedNow(..)) {
-        match Box::pin(listing::sample("*".into(), PLAN_LISTED_LOCKS, user, service, presence)).await {
+        match Box::pin(listing::sample(PLAN_LISTED_LOCKS, user, service, presence)).await {
             Some(locks) => sentence += &name_locks(&locks),
             None => sentence += UNFINISHED_SEARCH,
         }

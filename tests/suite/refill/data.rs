@@ -151,8 +151,8 @@ async fn refills_own_locks(kind: Kind) {
     }
     assert_eq!(fleet[0].command(&["ZCARD", "read"]).await, Value::Integer(2), "{kind}");
     assert!(!fleet[0].exists("released").await, "{kind}");
-    // Two are the flags of the adopted pattern: that it is in use, and by which database.
-    proxy.wait_for_log("written=10 deleted=1").await;
+    // Four are flags: that the adopted pattern is in use, by which database, and the two of the proxy's patterns.
+    proxy.wait_for_log("written=12 deleted=1").await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Lists the held locks: for RLOCKS, the status page, the plan of RPRIMARIES BEGIN, and the check of a starting proxy's patterns.
+//! Lists the held locks: for RLOCKS, the status page, and the plan of RPRIMARIES BEGIN.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -111,16 +111,15 @@ pub(crate) async fn overview(filter: &[u8], visible: &Patterns, service: &Arc<Se
     Ok(Overview { is_partial: !listing.is_finished || listing.is_full(), locks: listing.locks })
 }
 
-/// Returns up to `count` locks of `pattern` that are found quickly. Scanning a primary with application data can take
-/// minutes, so this is `None` if none was found by a search that timed out or failed.
+/// Returns up to `count` locks that are found quickly. Scanning a primary with application data can take minutes, so
+/// this is `None` if none was found by a search that timed out or failed.
 pub(in crate::session) async fn sample(
-    pattern: Bytes,
     count: usize,
     user: Option<&User>,
     service: &Arc<Service>,
     client: &ClientPresence,
 ) -> Option<Vec<HeldLock>> {
-    let command = Rlocks { pattern, count, owner: None, has_details: false };
+    let command = Rlocks { pattern: Bytes::from_static(b"*"), count, owner: None, has_details: false };
     let mut listing = Listing::new(count, user, service, client);
     let _ = timeout(PLAN_LISTING_TIME, listing.fill(&command)).await;
     (listing.is_finished || !listing.locks.is_empty()).then_some(listing.locks)

@@ -89,6 +89,12 @@ async fn of_an_rlock_and_a_setnx_at_once_at_most_one_wins() {
         sleep(Duration::from_millis(lead_ms)).await;
 
         let is_granted = !native.call(&["RLOCK", &key, "30000"]).await.is_null();
+        if is_granted {
+            // By now, an overtaken `SETNX` waits to be undone.
+            sleep(Duration::from_millis(50)).await;
+            assert!(take(&proxies[0], &key, "third").await.is_null(), "{key}");
+        }
+
         let is_set = adopted.read_reply().await.integer() == 1;
         assert!(!(is_granted && is_set), "{key}");
         if !is_set {

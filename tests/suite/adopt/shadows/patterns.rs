@@ -6,7 +6,7 @@ use super::{adopting, lacking};
 use crate::adopt::hashes::ENTER;
 use crate::adopt::{release, take};
 use crate::cluster::options;
-use crate::common::{PROXY, patient, start};
+use crate::common::{PROXY, ended, patient, start};
 
 async fn assert_refused(options: ProxyOptions, lock: &str) {
     let (status, log) = Proxy::fails(PROXY, free_port(), &options).await;
@@ -29,8 +29,43 @@ async fn a_pattern_cannot_be_dropped_while_its_lock_is_held() {
     assert_refused(lacking(&fleet).set("adopt_pending", "lock*"), "lock:a").await;
     assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "50000"]).await, Value::Integer(1));
 
-    assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
+    // The refused proxies have moved no lock to the upstream.
+    assert_eq!(take(&proxy, "lock:b", "me").await, Value::ok());
+    assert_eq!(proxy.counter("adopted_upstream_commands").await, 0);
+
+    assert_eq!(proxy.command(&["DEL", "lock:a", "lock:b"]).await, Value::Integer(2));
     assert_serves(lacking(&fleet)).await;
+}
+
+#[tokio::test]
+async fn an_earlier_configuration_is_refused_also_without_shadows() {
+    for has_shadows in [true, false] {
+        let fleet = Fleet::start(Kind::any(), 4).await;
+        let with = |patterns| lacking(&fleet).set("adopt", patterns).set("adopt_shadows", has_shadows);
+        let earlier = start(with("job:*")).await;
+        earlier.terminate();
+        ended(&earlier).await;
+
+        let proxy = start(with("job:*,lock:*")).await;
+        assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+        assert_refused(with("job:*"), "lock:a").await;
+    }
+}
+
+#[tokio::test]
+async fn one_stranded_lock_is_found_among_many_others() {
+    const LOCKS: usize = 600;
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    let mut client = proxy.connect().await;
+    for number in 0..LOCKS {
+        client.send(&["SET", &format!("lock:job:{number}"), "me", "NX", "EX", "50"]).await;
+        client.send(&["RLOCK", &format!("lock:native:{number}"), "50000"]).await;
+    }
+    assert!(client.read_replies(2 * LOCKS).await.iter().all(|reply| !reply.is_null() && !reply.is_error()));
+
+    assert_eq!(take(&proxy, "lock:sole", "me").await, Value::ok());
+    assert_refused(lacking(&fleet).set("adopt", "lock:job:*"), "lock:sole").await;
 }
 
 #[tokio::test]
@@ -91,8 +126,12 @@ async fn a_proxy_relays_although_no_primary_answers() {
 }
 
 #[tokio::test]
-async fn a_set_that_adopts_nothing_is_not_scanned() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    assert_serves(lacking(&fleet)).await;
-    assert_eq!(fleet[0].calls("scan").await, 0);
+async fn a_start_with_unchanged_patterns_scans_no_primary() {
+    for options in [lacking, adopting] {
+        let fleet = Fleet::start(Kind::any(), 4).await;
+        let proxy = start(options(&fleet)).await;
+        assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+        assert_serves(options(&fleet)).await;
+        assert_eq!(fleet[0].calls("scan").await, 0);
+    }
 }
