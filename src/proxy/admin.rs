@@ -15,7 +15,7 @@ mod metrics;
 mod state;
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures_util::FutureExt;
 use http_body_util::Full;
@@ -59,16 +59,18 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// State shared by all connections to the admin HTTP server, which serves metrics, health checks and the status page.
 struct Admin {
     service: Arc<Service>,
+    /// Set once the proxy accepts clients.
+    started: Arc<OnceLock<()>>,
     metrics: Metrics,
     history: Mutex<History>,
 }
 
 /// Runs the admin HTTP server (metrics, health checks and the status page) forever. Dropping the future aborts all its
 /// connections.
-pub async fn serve(service: Arc<Service>, listener: Listener) {
+pub async fn serve(service: Arc<Service>, started: Arc<OnceLock<()>>, listener: Listener) {
     let metrics = Metrics::new(Arc::clone(&service));
     let history = Mutex::new(History::new(Observation::of(&service)));
-    let admin = Arc::new(Admin { service, metrics, history });
+    let admin = Arc::new(Admin { service, started, metrics, history });
     let mut sampler = JoinSet::new();
     sampler.spawn(Arc::clone(&admin).record_history());
     let permits = Arc::new(Semaphore::new(ADMIN_CONNECTIONS));
@@ -208,6 +210,10 @@ impl Admin {
         if self.service.drain.has_begun() {
             return Some("the proxy is shutting down".to_owned());
         }
+        if self.started.get().is_none() {
+            return Some("the proxy is starting".to_owned());
+        }
+
         let view = self.service.server_view(now);
         let snapshot = (view.primaries)();
         (!snapshot.ready).then(|| snapshot.without_quorum()).or_else(|| view.waits_for_upstream(&snapshot))
@@ -221,7 +227,8 @@ impl Admin {
         let view = self.service.server_view(now);
         let snapshot = (view.primaries)();
         let may_have_holders = even_if_new && snapshot.wait.is_some() && !self.service.drain.has_begun();
-        (snapshot.keeps_locks || may_have_holders) && view.waits_for_upstream(&snapshot).is_none()
+        let admits_clients = self.started.get().is_some() && view.waits_for_upstream(&snapshot).is_none();
+        (snapshot.keeps_locks || may_have_holders) && admits_clients
     }
 }
 

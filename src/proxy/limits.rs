@@ -42,6 +42,11 @@ pub const UPSTREAM_LOCK_POLL: Duration = Duration::from_millis(100);
 pub const MARK_SLACK: Duration = Duration::from_secs(2);
 /// How long a mark lasts after the last command on a lock without an expiry.
 pub const MARK_MAX_TIME: Duration = Duration::from_secs(24 * 3_600);
+/// How long the flags of a proxy's patterns last: as long as a pattern can stay in use. It is the same for every `max_ttl_ms`, so
+/// the flag that ends last was written last.
+pub const PATTERNS_FLAG_TIME: Duration = Duration::from_secs(4 * 24 * 60 * 60);
+/// How many keys a primary examines per `SCAN` for a starting proxy. That is rare, and its clients wait for every round trip.
+pub const PATTERN_SEARCH_KEYS: usize = 10_000;
 /// How much earlier a flag may end than one that was written before it, since the primaries' time is only an estimate.
 pub const FLAG_JITTER_MS: u64 = 50;
 /// How long each search of a starting proxy may take, for patterns that it lacks and for their locks.

@@ -7,7 +7,7 @@
 use std::future::pending;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -135,7 +135,8 @@ impl Server {
         renewals.spawn(service.adoption.watch_for_stalls());
         renewals.spawn(Arc::clone(&service.details).run());
 
-        let _reports = start_reports(service.for_admin(&config), &primaries, admin);
+        let started = Arc::default();
+        let _reports = start_reports(service.for_admin(&config), &started, &primaries, admin);
 
         let mut shutdown = std::pin::pin!(shutdown);
         let mut tasks = JoinSet::new();
@@ -148,6 +149,7 @@ impl Server {
             adoption = prepare(&service, &primaries, &notices, config.connect_timeout) => adoption?,
             () = &mut shutdown => return Ok(()),
         };
+        started.get_or_init(|| ());
         let services = Services::new(&service, replicas);
         for bound in listeners {
             tasks.spawn(session::accept_loop(services.at(&bound), bound.listener, bound.configured));
@@ -313,13 +315,18 @@ fn snapshots(primaries: &Arc<Primaries>, drain: &Drain) -> impl Fn() -> Snapshot
 }
 
 /// Starts the tasks that inform operators.
-fn start_reports(service: Arc<Service>, primaries: &Arc<Primaries>, admin: Option<BoundListener>) -> JoinSet<()> {
+fn start_reports(
+    service: Arc<Service>,
+    started: &Arc<OnceLock<()>>,
+    primaries: &Arc<Primaries>,
+    admin: Option<BoundListener>,
+) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(primaries).report_waits());
     tasks.spawn(Arc::clone(primaries).report_obstacles());
     tasks.spawn(service.certificates.clone().watch());
     if let Some(BoundListener { listener, .. }) = admin {
-        tasks.spawn(admin::serve(service, listener));
+        tasks.spawn(admin::serve(service, Arc::clone(started), listener));
         tasks.spawn(Arc::clone(primaries).keep_rehearsing());
     }
     tasks

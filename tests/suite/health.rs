@@ -4,6 +4,7 @@ use support::{
     Fleet, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, eventually, free_port, run_program, shared,
     unique_key,
 };
+use tokio::net::TcpStream;
 
 use crate::common::{LONGEST_TTL, PROXY, admin_address, get, get_until, granted, patient, start};
 
@@ -20,6 +21,26 @@ async fn assert_ready(proxy: &Proxy, is_ready: bool) {
     assert_eq!(proxy.counter("ready").await, u64::from(is_ready));
     assert_eq!(run_program(PROXY, &["ping", "--ready", &proxy.address()], &[]).await.status.success(), is_ready);
     assert_eq!(proxy.command(&["RLOCK", &unique_key("ready"), LONGEST_TTL]).await.is_error(), !is_ready);
+}
+
+/// The frozen primary delays the start by `connect_timeout_ms`, while the others already form a quorum.
+#[tokio::test]
+async fn proxy_is_not_ready_until_it_accepts_clients() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    drop(start(patient(fleet.addresses())).await);
+    fleet[0].pause();
+
+    let admin = format!("127.0.0.1:{}", free_port());
+    let watch = async {
+        eventually(async || TcpStream::connect(&admin).await.is_ok(), "admin.listen").await;
+        get_until(&admin, "/metrics", |page| page.body.contains("primaries_voting 2")).await;
+        [get(&admin, "/ready").await, get(&admin, "/ready?for=holders").await]
+    };
+    let (_proxy, pages) =
+        tokio::join!(Proxy::start(PROXY, patient(fleet.addresses()).set("admin.listen", &admin)), watch);
+
+    assert!(pages.iter().all(|page| page.status == 503 && page.body.contains("is starting")), "{pages:?}");
+    assert_eq!(get(&admin, "/ready").await.status, 200);
 }
 
 #[tokio::test]

@@ -133,6 +133,7 @@ impl Peer {
 
         company.adopts |= setting == Some("adopt");
         company.relays |= relays && names_upstream;
+        company.lacks |= setting.is_none() && names_upstream;
         company.may_relay |= relays && !names_upstream;
         company.adopts_without_shadows |= setting == Some("adopt") && !has_shadows;
         company.is_pending_without_shadows |= setting == Some("adopt_pending") && !has_shadows;

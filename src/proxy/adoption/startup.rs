@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::Adoption;
 use super::switches::Stage;
 use crate::command::glob::matches_key;
-use crate::limits::{PATTERN_SEARCH_TIME, PERMITS_PER_READ, SWITCH_READ_TIME};
+use crate::limits::{PATTERN_SEARCH_KEYS, PATTERN_SEARCH_TIME, PERMITS_PER_READ, SWITCH_READ_TIME};
 
 /// A pattern that the proxy lacks, and one of its held locks.
 #[derive(Debug, thiserror::Error)]
@@ -125,7 +125,7 @@ async fn scan_quorums(primaries: &Primaries, pattern: &[u8]) -> Option<BTreeSet<
 }
 
 async fn scan(primaries: &Primaries, index: usize, pattern: &[u8]) -> Result<Vec<Bytes>, NoVoteReason> {
-    let mut pages = primaries.scan(index, pattern).await?;
+    let mut pages = primaries.scan(index, pattern).await?.examining(PATTERN_SEARCH_KEYS);
     let mut keys = Vec::new();
     while let Some(page) = pages.next().await? {
         keys.extend(page);

@@ -32,7 +32,9 @@ use super::claims::Claim;
 use super::marks::Mark;
 use super::probe::UpstreamProbe;
 use crate::command::CommandError;
-use crate::limits::{FLAG_JITTER_MS, IN_USE_TIME, PEER_INTERVAL, RECONNECT_MAX, SCAN_PAUSE_MAX, SWITCH_READ_TIME};
+use crate::limits::{
+    FLAG_JITTER_MS, IN_USE_TIME, PATTERNS_FLAG_TIME, PEER_INTERVAL, RECONNECT_MAX, SCAN_PAUSE_MAX, SWITCH_READ_TIME,
+};
 
 /// How this proxy treats a pattern's keys. Among overlapping patterns, the last in this order applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +58,8 @@ pub(super) struct Company {
     pub(super) relays: bool,
     /// Like `relays`, for a proxy that does not name its upstream. It delays a pattern's adoption, but does not undo it.
     pub(super) may_relay: bool,
+    /// Like `relays`, for a running proxy that does not even have the pattern pending.
+    pub(super) lacks: bool,
     pub(super) adopts: bool,
     pub(super) adopts_without_shadows: bool,
     pub(super) is_pending_without_shadows: bool,
@@ -125,7 +129,7 @@ impl Pattern {
         }
 
         match (self.is_pending, coverage) {
-            (true, _) if is_switched => Stage::Primaries,
+            (true, _) if is_switched && !company.lacks => Stage::Primaries,
             (true, _) if is_served => Stage::Upstream,
             (true, _) => Stage::Relayed,
             (false, _) if company.relays => Stage::Upstream,
@@ -411,10 +415,10 @@ impl Switches {
 
     /// Keeps the proxies of this upstream from relaying `pattern`, once they have read the flag.
     pub(super) async fn extend_use(&self, pattern: &[u8]) -> Result<(), String> {
-        let extend = async |flag: Vec<u8>| self.locks.extend_flag(&flag, self.in_use_time(), 0).await;
+        let extend = async |flag: Vec<u8>, time| self.locks.extend_flag(&flag, time, 0).await;
         let [any, own] = self.configuration_flags();
-        tokio::try_join!(extend(self.in_use_flag(pattern)), extend(any))?;
-        extend(own).await
+        tokio::try_join!(extend(self.in_use_flag(pattern), self.in_use_time()), extend(any, PATTERNS_FLAG_TIME))?;
+        extend(own, PATTERNS_FLAG_TIME).await
     }
 
     /// Whether a pattern is in use, and the last proxy that has stored that had other patterns than this one.

@@ -1,6 +1,6 @@
 //! Common certificate mistakes, and TLS enabled on only one side: the log says how to fix each.
 
-use support::{Authority, Identity, Kind, Proxy, ProxyOptions, TlsPort, free_port, run_program};
+use support::{Authority, Identity, Kind, Proxy, ProxyOptions, TlsPort, eventually, free_port, run_program};
 
 use super::clients::{proxy, redis_cli};
 use super::{address, local, server};
@@ -42,7 +42,11 @@ async fn tls_hints_are_logged_for_primaries_and_upstream() {
         (format!("rediss://{}?ca_file={ca}", server.address()), "write redis://"),
     ] {
         for options in [ProxyOptions::new([&address]), ProxyOptions::new::<&str>([]).set("upstream", &address)] {
-            Proxy::start(PROXY, options.set("connect_timeout_ms", 3_000)).await.wait_for_log(help).await;
+            let proxy = Proxy::start(PROXY, options.set("connect_timeout_ms", 3_000)).await;
+            // Dragonfly may close instead, as a full server does, which is no reason to advise giving up TLS.
+            let may_close = server.kind() == Kind::Dragonfly && help == "write redis://";
+            let has_hint = |log: String| log.contains(help) || (may_close && log.contains("or does not use TLS"));
+            eventually(async || has_hint(proxy.log()), format_args!("the log to say {help:?}")).await;
         }
     }
 }

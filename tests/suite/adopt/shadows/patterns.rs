@@ -42,7 +42,7 @@ async fn an_earlier_configuration_is_refused_also_without_shadows() {
     for has_shadows in [true, false] {
         let fleet = Fleet::start(Kind::any(), 4).await;
         let with = |patterns| lacking(&fleet).set("adopt", patterns).set("adopt_shadows", has_shadows);
-        let earlier = start(with("job:*")).await;
+        let earlier = start(with("job:*").set("max_ttl_ms", 600_000)).await;
         earlier.terminate();
         ended(&earlier).await;
 
@@ -50,6 +50,17 @@ async fn an_earlier_configuration_is_refused_also_without_shadows() {
         assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
         assert_refused(with("job:*"), "lock:a").await;
     }
+}
+
+#[tokio::test]
+async fn a_switched_pattern_waits_for_a_proxy_that_lacks_it() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(lacking(&fleet).set("adopt_pending", "lock:*")).await;
+    assert_eq!(proxy.command(&["RLOCKS", "ADOPTION", "lock:*", "SWITCH"]).await, Value::ok());
+
+    let old = start(lacking(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert_eq!(release(&old, "lock:a", "me").await, Value::Integer(1));
 }
 
 #[tokio::test]
