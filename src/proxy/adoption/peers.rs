@@ -395,13 +395,14 @@ impl Peers {
         tracing::warn!(
             proxy = peer.name,
             pattern = shown(pattern),
-            "another proxy lacks a pattern of `adopt`, so {result}: give all proxies the same"
+            "another proxy lacks a pattern that this one adopts, so {result}: give all proxies the same"
         );
     }
 
     fn missing_from(&self, peer: &Peer) -> Option<&Bytes> {
         let is_missing = |pattern: &&Bytes| peer.setting_of(pattern).is_none();
-        self.adopt.patterns().iter().find(is_missing).filter(|_| peer.may_share(self.switches.upstream.tag()))
+        let mut adopted = self.switches.patterns().iter().filter(|it| it.is_adopted()).map(|pattern| &pattern.text);
+        adopted.find(is_missing).filter(|_| peer.may_share(self.switches.upstream.tag()))
     }
 
     /// Passes a change among the proxies on.

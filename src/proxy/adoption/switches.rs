@@ -139,6 +139,11 @@ impl Pattern {
         }
     }
 
+    /// Whether the pattern is in `adopt`, or has been switched.
+    pub(super) fn is_adopted(&self) -> bool {
+        !self.is_pending || self.facts().is_switched
+    }
+
     pub(super) fn company(&self) -> Company {
         self.facts().company
     }
@@ -421,7 +426,7 @@ impl Switches {
         extend(own, PATTERNS_FLAG_TIME).await
     }
 
-    /// Whether a pattern is in use, and the last proxy that has stored that had other patterns than this one.
+    /// Whether the last proxy that has stored a pattern as in use, perhaps days ago, had other patterns than this one.
     pub(super) async fn have_patterns_changed(&self) -> Result<bool, String> {
         let [any, own] = self.configuration_flags();
         let (any, own) = tokio::try_join!(self.locks.read_flag(&any), self.locks.read_flag(&own))?;

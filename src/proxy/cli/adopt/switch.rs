@@ -135,7 +135,10 @@ async fn spread(proxies: &mut Proxies, pattern: &str, accepted: &[String]) -> io
 
     let doubt = |proxy: Fields<'_>| match (&*proxy.text("setting"), proxy.number("switched")) {
         ("adopt_pending", None) => explain(proxy, Cause::Unchecked.name(), accepted),
-        ("adopt_pending", Some(0)) => Some(format!("{} has not read it on the primaries", proxy.text("name"))),
+        ("adopt_pending", Some(0)) => Some(format!(
+            "{} has not read it on the primaries, or has heard of a proxy without the pattern in the last 40 s",
+            proxy.text("name")
+        )),
         _ => lacks_pattern(proxy),
     };
     Ok(entries(&report(proxies, Some(pattern)).await?, "proxies")?.into_iter().find_map(doubt))

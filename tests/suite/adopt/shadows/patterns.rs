@@ -61,6 +61,7 @@ async fn a_switched_pattern_waits_for_a_proxy_that_lacks_it() {
     let old = start(lacking(&fleet)).await;
     assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
     assert_eq!(release(&old, "lock:a", "me").await, Value::Integer(1));
+    assert_eq!(proxy.counter("adopt_differing_proxies").await, 1);
 }
 
 #[tokio::test]
