@@ -186,6 +186,16 @@ impl Deployment<'_> {
         tokio::join!(biased; impair(routes.into_iter(), Fault::Stall, span), scenes, sleep(span + aftermath));
     }
 
+    /// A switch marks its pattern for `max_ttl_ms`.
+    fn note_mark(&self) {
+        let until = self.journal.now() + self.max_ttl;
+        for (name, lock) in &mut self.journal.entries().locks {
+            if name.starts_with(MOVING.trim_end_matches('*')) {
+                lock.marked_until = until;
+            }
+        }
+    }
+
     async fn freeze_upstream(&mut self, proxy: usize, span: Duration) {
         let scenes = scenes::waiting_releases(self, proxy, span, vec![words(&["GET", "data"])]).await;
         self.upstream.pause();
@@ -239,6 +249,7 @@ impl Deployment<'_> {
             Operator::Adopts => {
                 self.poll(via, &["adopt", "switch", MOVING, "--yes"]).await?;
                 self.has_moved = true;
+                self.note_mark();
                 self.roll_out().await?;
                 self.operate(via, &["adopt", "clear", MOVING, "--yes"]).await
             }
