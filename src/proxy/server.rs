@@ -121,20 +121,14 @@ impl Server {
         let primaries = Arc::new(Primaries::connect(&config, clock, &counters));
         let coordinator = coordinator(&config, &primaries, clock, &counters);
         let notices = NoticeListeners::start(&config, &primaries, &coordinator);
-        let mut renewals = JoinSet::new();
-        // Keep renewing leases throughout the drain, so that clients have as long as possible to reconnect through
-        // another proxy.
-        renewals.spawn(Arc::clone(&coordinator).run_renewals());
-        renewals.spawn(Arc::clone(&coordinator).run_history());
-        let files = watch::Sender::new(config.watched_files());
-        renewals.spawn(reload_loop(files.subscribe(), renewal));
         let view = snapshots(&primaries, &drain);
         let service =
             Service::new(&config, coordinator, counters, drain.clone(), server_info, primaries.max_ttl_limit(), view)
                 .with_primaries(Arc::clone(&primaries));
-        renewals.spawn(service.adoption.watch_for_stalls());
-        renewals.spawn(Arc::clone(&service.details).run());
 
+        let mut upkeep = start_upkeep(&service);
+        let files = watch::Sender::new(config.watched_files());
+        upkeep.spawn(reload_loop(files.subscribe(), renewal));
         let started = Arc::default();
         let _reports = start_reports(service.for_admin(&config), &started, &primaries, admin);
 
@@ -158,7 +152,7 @@ impl Server {
         let is_service = reloads.is_some();
         if is_service {
             // Jobs with an older list of primaries would keep forbidding restarts, and be gone before they are found.
-            renewals.spawn(Arc::clone(&service.objections).run(Arc::clone(&primaries)));
+            upkeep.spawn(Arc::clone(&service.objections).run(Arc::clone(&primaries)));
             notify_ready();
         }
         let outcome = loop {
@@ -312,6 +306,17 @@ fn snapshots(primaries: &Arc<Primaries>, drain: &Drain) -> impl Fn() -> Snapshot
     let primaries = Arc::clone(primaries);
     let drain = drain.clone();
     move || primaries.judge(drain.has_begun())
+}
+
+/// Starts the tasks that go on throughout the drain. Leases are renewed that long, so that clients have as much time as possible
+/// to reconnect through another proxy.
+fn start_upkeep(service: &Service) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(Arc::clone(&service.coordinator).run_renewals());
+    tasks.spawn(Arc::clone(&service.coordinator).run_history());
+    tasks.spawn(service.adoption.watch_for_stalls());
+    tasks.spawn(Arc::clone(&service.details).run());
+    tasks
 }
 
 /// Starts the tasks that inform operators.

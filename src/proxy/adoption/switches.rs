@@ -88,6 +88,7 @@ pub(super) struct Pattern {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is learned separately")]
 struct Facts {
     company: Company,
     is_switched: bool,
