@@ -98,7 +98,8 @@ async fn relayed_locks_are_listed_with_the_settings_that_adopt_them() {
     for key in ["job-lock:other", "order:700:lock", "stock[eu]-3", "order:7"] {
         take(&adopting, key, "me").await;
     }
-    assert_eq!(adopting.counter("adopted_commands").await, 3);
+    // They begin on the upstream, since the first proxy lacks the patterns.
+    assert_eq!(adopting.counter("adopted_upstream_commands").await, 3);
 
     for number in 0..600_u32 {
         let name: String = number.to_string().bytes().map(|digit| char::from(digit + 55)).collect();
