@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 
 # ---- build
-FROM rust:1.95.0-slim-trixie AS build
+FROM rust:1.100.1-slim-trixie AS build
 # Linked with glibc, because musl does not apply `search` domains to a name such as `redis.prod`.
 WORKDIR /source
 COPY . .

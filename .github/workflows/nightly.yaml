@@ -14,7 +14,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95.0-bookworm
+      # Debian 12's compiler lacks C23.
+      image: rust:1.100.1-trixie
       # The tests create namespaces, and expect orphans to be reaped.
       options: --privileged --init
     steps:
@@ -22,9 +23,13 @@ jobs:
         # The upgrade tests build earlier releases from their commits.
         with: {persist-credentials: false, fetch-depth: 0}
       - uses: actions/setup-go@v6
-        with: {go-version: "1.26", cache: false}
+        with: {go-version: "1.27", cache: false}
       - uses: actions/setup-node@v5
-        with: {node-version: 20}
+        with: {node-version: 26}
+      - uses: actions/setup-java@v5
+        with: {distribution: temurin, java-version: 25}
+      - uses: stCarolas/setup-maven@v5
+        with: {maven-version: 3.10.3}
       - uses: mamba-org/setup-micromamba@v2
         with: {init-shell: none}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -47,10 +52,13 @@ jobs:
         run: |
           container=$(docker create docker.dragonflydb.io/dragonflydb/dragonfly:v1.40.1)
           docker cp "$container:/usr/local/bin/dragonfly" "$RUNNER_TEMP/dragonfly"
+      - uses: mamba-org/setup-micromamba@v2
+        with: {init-shell: none}
       # The checkout belongs to the runner's user, so git must be told to trust it.
       - run: >-
           docker run --rm --privileged --init --volume "$PWD:/source" --workdir /source
+          --volume "$(command -v micromamba):/usr/local/bin/micromamba"
           --volume "$RUNNER_TEMP/dragonfly:/opt/dragonfly" --env REDLOCK_TEST_SERVER=/opt/dragonfly
           --env REDLOCK_TEST_SERVER_ARGUMENTS="--proactor_threads=${{ matrix.threads }} --maxmemory=1280mb"
-          rust:1.95.0-bookworm
+          rust:1.100.1-bookworm
           sh -c 'git config --global --add safe.directory /source && make --keep-going test-all'

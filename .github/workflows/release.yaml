@@ -19,12 +19,14 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests create namespaces and mount /proc.
       options: --privileged
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
+      - uses: mamba-org/setup-micromamba@v2
+        with: {init-shell: none}
       - run: make dist
       - name: Compare the tag with the binary's version
         if: github.ref_type == 'tag'
@@ -72,6 +74,12 @@ jobs:
         with: {persist-credentials: false}
       - uses: actions/download-artifact@v4
         with: {path: assets, merge-multiple: true}
+      - uses: actions/setup-python@v6
+        with: {python-version-file: .python-version}
+      - uses: actions/setup-java@v5
+        with: {distribution: temurin, java-version: 25}
+      - uses: stCarolas/setup-maven@v5
+        with: {maven-version: 3.10.3}
       - run: helm package deploy/helm/redlock-proxy --destination assets
       - run: scripts/pack-clients assets
       - run: sha256sum -- * >../SHA256SUMS

@@ -128,7 +128,7 @@ impl Peer {
         self.ask(stand, &order(warm_up), warm_up)?;
         let used = |driver: &Driver| {
             let Used { proxy, primaries } = servers();
-            [driver.footprint().map(|used| used.processor).unwrap_or_default(), proxy, primaries]
+            [driver.footprint().map_or_default(|used| used.processor), proxy, primaries]
         };
         let before = used(&self.driver);
         let answer = self.ask(stand, &order(span), span)?;

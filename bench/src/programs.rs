@@ -14,7 +14,7 @@ use tokio::time::timeout;
 const HANG_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The startup timeout of a third-party program, which is fetched and compiled on first use.
-pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(9 * 60);
+pub const STARTUP_TIMEOUT: Duration = Duration::from_mins(9);
 
 /// Builds a program of this workspace for release, as it is shipped, and returns its path.
 pub fn release_build(package: &str, program: &str) -> PathBuf {

@@ -102,8 +102,7 @@ fn table(all: &[Series], base: &str) -> String {
         &headings,
         all.iter().map(|series| {
             let mut cells = cells(series, all);
-            cells
-                .extend(has_fairness.then(|| series.unfairness().map(|spread| spread.to_string()).unwrap_or_default()));
+            cells.extend(has_fairness.then(|| series.unfairness().map_or_default(|spread| spread.to_string())));
             cells
         }),
     )

@@ -28,4 +28,4 @@ function parseAddress(address, options) {
   return { url, options: { ...options, tls: { ...common, ...tls } } };
 }
 
-module.exports = { parseAddress };
+exports.parseAddress = parseAddress;

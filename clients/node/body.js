@@ -56,4 +56,4 @@ class Body {
   }
 }
 
-module.exports = { Body };
+exports.Body = Body;

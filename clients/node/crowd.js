@@ -106,4 +106,4 @@ class Crowd {
   }
 }
 
-module.exports = { Crowd };
+exports.Crowd = Crowd;

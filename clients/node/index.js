@@ -129,4 +129,6 @@ class Client {
   }
 }
 
-module.exports = { Client, LockLostError, NotAcquiredError };
+exports.Client = Client;
+exports.LockLostError = LockLostError;
+exports.NotAcquiredError = NotAcquiredError;

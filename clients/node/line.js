@@ -164,4 +164,7 @@ class Line {
   }
 }
 
-module.exports = { Line, TIMEOUT, Unsent, now };
+exports.Line = Line;
+exports.TIMEOUT = TIMEOUT;
+exports.Unsent = Unsent;
+exports.now = now;

@@ -427,4 +427,13 @@ class Proxies {
   }
 }
 
-module.exports = { Proxies, RETRY_DELAY, before, causeOf, isDraining, isProxyFailure, isTransient, warn, warnOnce, within };
+exports.Proxies = Proxies;
+exports.RETRY_DELAY = RETRY_DELAY;
+exports.before = before;
+exports.causeOf = causeOf;
+exports.isDraining = isDraining;
+exports.isProxyFailure = isProxyFailure;
+exports.isTransient = isTransient;
+exports.warn = warn;
+exports.warnOnce = warnOnce;
+exports.within = within;

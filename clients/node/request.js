@@ -321,4 +321,7 @@ class Acquisition {
   }
 }
 
-module.exports = { Acquisition, NotAcquiredError, Request, release };
+exports.Acquisition = Acquisition;
+exports.NotAcquiredError = NotAcquiredError;
+exports.Request = Request;
+exports.release = release;

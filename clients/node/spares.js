@@ -149,4 +149,4 @@ class Spares {
   }
 }
 
-module.exports = { Spares };
+exports.Spares = Spares;

@@ -175,4 +175,5 @@ class Term {
   }
 }
 
-module.exports = { LockLostError, Term };
+exports.LockLostError = LockLostError;
+exports.Term = Term;

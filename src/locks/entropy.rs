@@ -44,7 +44,7 @@ pub trait Entropy: Send + Sync + fmt::Debug {
 /// This is a stored format, and the Lua script that writes the copies computes it too: hence a polynomial hash whose
 /// products fit Lua's doubles. It covers bytes 1 to 15, as five words of three bytes.
 pub fn token_checksum(token: &[u8; TOKEN_RANDOM_BYTES]) -> [u8; 4] {
-    let words = token[1..16].chunks_exact(3).map(|word| u32::from_be_bytes([0, word[0], word[1], word[2]]));
+    let words = token[1..16].as_chunks::<3>().0.iter().map(|word| u32::from_be_bytes([0, word[0], word[1], word[2]]));
     let hash = words.fold(1, |hash: u64, word| (hash * 1_000_003 + u64::from(word)) % 4_294_967_291);
     let [_, _, _, _, checksum @ ..] = hash.to_be_bytes();
     checksum

@@ -286,7 +286,7 @@ fn host_and_port(text: &str, default_port: Option<u16>) -> Result<Address, Addre
         let Ok(address) = address else {
             return refuse("the host is not an IPv6 address; only those stand in brackets, as in `[::1]:6379`");
         };
-        let zone = host.split_once('%').map(|(_, zone)| format!("%{zone}")).unwrap_or_default();
+        let zone = host.split_once('%').map_or_default(|(_, zone)| format!("%{zone}"));
         let port = match after.strip_prefix(':') {
             None if !after.is_empty() => {
                 return refuse("no colon after the bracket; write `[::1]:6379`");

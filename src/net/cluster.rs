@@ -135,7 +135,7 @@ impl Shard {
         Some(Self {
             master: Node::parse(master, asked)?,
             replicas: replicas.iter().filter_map(|replica| Node::parse(replica, asked)).collect(),
-            slots: vec![u16::try_from(*first).ok()?..=u16::try_from(*last).ok()?],
+            slots: vec![RangeInclusive::new(u16::try_from(*first).ok()?, u16::try_from(*last).ok()?)],
         })
     }
 }
@@ -148,7 +148,7 @@ impl Node {
         let [preferred, Answer::Integer(port), Answer::Bulk(id), rest @ ..] = node.as_slice() else { return None };
         let others = if let Some(Answer::Array(others)) = rest.first() { &others[..] } else { &[] };
         let other = |wanted: &str| {
-            others.chunks_exact(2).find_map(|pair| match pair {
+            others.as_chunks::<2>().0.iter().find_map(|pair| match pair {
                 [Answer::Bulk(name), Answer::Bulk(host)] if name == wanted && !host.is_empty() => Some(&host[..]),
                 _ => None,
             })

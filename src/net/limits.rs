@@ -26,7 +26,7 @@ pub const SLOW_ANSWER_LIFETIME: Duration = Duration::from_secs(30);
 /// How long a subcommand waits for a lookup. The system's resolver waits 5 s for each name server that is down.
 pub const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// A certificate counts as expiring for this long before its end, or for a fifth of its lifetime if that is less.
-pub const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(14 * 86_400);
+pub const CERTIFICATE_WARNING_TIME: Duration = Duration::from_hours(14 * 24);
 /// For how long no answer must have the connected address before a name counts as moved.
 pub const NAME_RECHECK_TIME: Duration = Duration::from_secs(1);
 /// The pause between lookups during [`NAME_RECHECK_TIME`].

@@ -133,7 +133,7 @@ impl Listener {
     /// Wraps a Unix listener that another process has bound and keeps open.
     pub fn inherit_unix(socket: std::os::unix::net::UnixListener) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
-        let path = socket.local_addr()?.as_pathname().map(Path::to_owned).unwrap_or_default();
+        let path = socket.local_addr()?.as_pathname().map_or_default(Path::to_owned);
         let socket = UnixListener::from_std(socket)?;
         Ok(Self { socket: ListeningSocket::Unix(socket, SocketFile { path, identity: None }), is_inherited: true })
     }

@@ -189,7 +189,7 @@ impl Report {
 
 /// Looks up a value among alternating names and values. An empty one counts as absent.
 fn field<'a>(fields: &'a [Answer], wanted: &str) -> Option<&'a [u8]> {
-    fields.chunks_exact(2).find_map(|pair| match pair {
+    fields.as_chunks::<2>().0.iter().find_map(|pair| match pair {
         [Answer::Bulk(name), Answer::Bulk(value)] if name == wanted && !value.is_empty() => Some(&value[..]),
         _ => None,
     })

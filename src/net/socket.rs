@@ -258,9 +258,7 @@ impl Socket {
             Self::Tcp(stream) => Ok(Peer::Tcp(stream.local_addr()?)),
             Self::Simulated(_) => Err(ErrorKind::Unsupported.into()),
             Self::Encrypted(stream) => Ok(Peer::Tcp(stream.tcp().local_addr()?)),
-            Self::Unix(stream) => {
-                Ok(Peer::Unix(stream.local_addr()?.as_pathname().map(Path::to_owned).unwrap_or_default()))
-            }
+            Self::Unix(stream) => Ok(Peer::Unix(stream.local_addr()?.as_pathname().map_or_default(Path::to_owned))),
         }
     }
 

@@ -31,7 +31,7 @@ pub const KNOWN_PERMISSIONS: usize = 16_384;
 /// The least time between a database's claim and its check, in which a rival claim arrives.
 pub const CLAIM_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause between attempts to scan the upstream for a pattern's locks.
-pub const SCAN_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
+pub const SCAN_PAUSE_MAX: Duration = Duration::from_mins(10);
 /// How often a command looks for a lock that moves between the upstream and the primaries.
 pub const PLACING_TRIES: u32 = 16;
 /// How long a command that has taken a lock on the upstream waits for an `RLOCK` to withdraw its records.
@@ -41,10 +41,10 @@ pub const UPSTREAM_LOCK_POLL: Duration = Duration::from_millis(100);
 /// By how much a mark outlasts a lock on the upstream, whose command may be delayed.
 pub const MARK_SLACK: Duration = Duration::from_secs(2);
 /// How long a mark lasts after the last command on a lock without an expiry.
-pub const MARK_MAX_TIME: Duration = Duration::from_secs(24 * 3_600);
+pub const MARK_MAX_TIME: Duration = Duration::from_hours(24);
 /// How long the flags of a proxy's patterns last: as long as a pattern can stay in use. It is the same for every `max_ttl_ms`, so
 /// the flag that ends last was written last.
-pub const PATTERNS_FLAG_TIME: Duration = Duration::from_secs(4 * 24 * 60 * 60);
+pub const PATTERNS_FLAG_TIME: Duration = Duration::from_hours(4 * 24);
 /// How many keys a primary examines per `SCAN` for a starting proxy. That is rare, and its clients wait for every round trip.
 pub const PATTERN_SEARCH_KEYS: usize = 10_000;
 /// How much earlier a flag may end than one that was written before it, since the primaries' time is only an estimate.
@@ -52,7 +52,7 @@ pub const FLAG_JITTER_MS: u64 = 50;
 /// How long each search of a starting proxy may take, for patterns that it lacks and for their locks.
 pub const PATTERN_SEARCH_TIME: Duration = Duration::from_secs(20);
 /// The minimum time for which the primaries remember that a pattern is in use. Proxies that start within it do not wait for the scan.
-pub const IN_USE_TIME: Duration = Duration::from_secs(20 * 60);
+pub const IN_USE_TIME: Duration = Duration::from_mins(20);
 /// Maximum number of other proxies whose patterns are known, and of their messages that are queued.
 pub const PEERS: usize = 4_096;
 
@@ -223,7 +223,7 @@ pub const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which the certificates of all servers are read again.
 pub const CERTIFICATE_REREAD_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Interval at which the warning about a certificate is repeated.
-pub const CERTIFICATE_LOG_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
+pub const CERTIFICATE_LOG_INTERVAL: Duration = Duration::from_hours(6);
 /// Maximum length of a pattern in `metrics.lock_patterns`, in bytes.
 pub const LOCK_PATTERN_BYTES: usize = 200;
 /// Maximum number of concurrent connections to `admin.listen`.
@@ -297,7 +297,7 @@ pub const RUN_TTL_DEFAULT: Duration = Duration::from_secs(30);
 /// SIGKILL.
 pub const RUN_GRACE_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a nested `run` without `--wait` waits for its siblings.
-pub const RUN_TURN_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const RUN_TURN_WAIT: Duration = Duration::from_hours(365 * 24);
 
 /// After this time, a nested `run` says that it waits for its turn.
 pub const RUN_TURN_NOTICE: Duration = Duration::from_secs(5);

@@ -309,7 +309,7 @@ impl Upstreams {
     /// A password protects the replicas only if all of them require it, since a client may reach any.
     async fn probe_anonymously(&self) -> Result<AuthRequirement, OpenError> {
         let (_, chosen) = self.chosen_server().await?;
-        let replicas = self.replicas.as_ref().map(ReadServers::all).unwrap_or_default();
+        let replicas = self.replicas.as_ref().map_or_default(ReadServers::all);
         for server in replicas.iter().filter(|replica| **replica != chosen).chain([&chosen]) {
             let mut conversation = dial::reach(server, &self.tcp, self.connect_timeout, self.reply_nesting).await?;
             let requirement = dial::anonymous_requirement(&mut conversation, server).await?;
@@ -387,7 +387,7 @@ impl Upstreams {
 
     /// Returns the commands that restore the configured credentials and database after a `RESET`.
     pub fn setup_commands(&self, password: ConfiguredPassword) -> Vec<Vec<Vec<u8>>> {
-        self.chosen.borrow().server().map(|server| dial::setup_commands(server, password)).unwrap_or_default()
+        self.chosen.borrow().server().map_or_default(|server| dial::setup_commands(server, password))
     }
 
     /// Returns the time by which the upstream must answer a query that the proxy sends now, such as the authentication
@@ -549,7 +549,7 @@ impl Upstreams {
         self.health.set_replica(is_replica);
         let state = if is_replica { UpstreamState::Replica } else { UpstreamState::Up };
         let chosen = self.chosen.borrow().clone();
-        let address = chosen.server().map(|server| server.address.to_string()).unwrap_or_default();
+        let address = chosen.server().map_or_default(|server| server.address.to_string());
         match logged.replace(state) {
             previous if previous == Some(state) => {}
             _ if self.replicas.is_some() => tracing::info!(%address, is_replica, "a server for reads is available"),

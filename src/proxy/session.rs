@@ -141,7 +141,7 @@ impl Session {
         if let Err(error) = socket.configure(&service.tcp) {
             tracing::debug!(%peer, %error, "cannot set socket options");
         }
-        let local_address = socket.local_address().map(|address| address.to_string()).unwrap_or_default();
+        let local_address = socket.local_address().map_or_default(|address| address.to_string());
         let registration = service.clients.register_as(id, peer.to_string(), local_address, service.clock.now());
         let presence = Arc::new(ClientPresence::of(registration.handle()));
         let arrivals = service.adoption.has_patterns().then(Box::default);

@@ -59,7 +59,7 @@ impl Head {
     /// Returns the request's word at `index` in lower case; index 0 is the command name. The result is empty if the
     /// word does not exist, is longer than any command name, or was not read because routing did not need it.
     pub fn word(&self, index: usize) -> &[u8] {
-        self.words_read.get(index).map(Word::as_bytes).unwrap_or_default()
+        self.words_read.get(index).map_or_default(Word::as_bytes)
     }
 }
 

@@ -19,9 +19,9 @@ POM = """<project>
 </project>"""
 DEPENDENCY = "<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
 SPRING = [
-    DEPENDENCY.format("org.springframework.boot", "spring-boot-starter", "4.1.0"),
-    DEPENDENCY.format("net.javacrumbs.shedlock", "shedlock-spring", "7.10.1"),
-    DEPENDENCY.format("org.slf4j", "slf4j-api", "2.0.17"),
+    DEPENDENCY.format("org.springframework.boot", "spring-boot-starter", "4.2.1"),
+    DEPENDENCY.format("net.javacrumbs.shedlock", "shedlock-spring", "7.12.0"),
+    DEPENDENCY.format("org.slf4j", "slf4j-api", "2.0.20"),
 ]
 
 
@@ -121,12 +121,12 @@ class Readmes(unittest.TestCase):
     def test_go(self) -> None:
         sources = blocks("go", "go")
         for script in blocks("go", "sh"):
-            self.install("go mod init example && go mod edit -go 1.23")
+            self.install("go mod init example && go mod edit -go 1.27")
             for number, source in enumerate(sources):
                 (self.folder / f"example{number}").mkdir()
                 (self.folder / f"example{number}/main.go").write_text(source)
             self.shell(
-                f"{script}go vet ./... && go build -buildvcs=false -o bin/ ./example*/ && grep -x 'go 1.23' go.mod"
+                f"{script}go vet ./... && go build -buildvcs=false -o bin/ ./example*/ && grep -x 'go 1.27' go.mod"
             )
             self.assert_licensed("$(go list -m -f '{{.Dir}}' redlock-proxy.invalid/redlock)")
         for number, source in enumerate(sources):

@@ -106,9 +106,7 @@ impl World {
         what: impl fmt::Display,
     ) {
         let excuse = if self.setup.is_routine { self.routine_excuse(oracle, lock, excuse) } else { excuse };
-        note(lock, || {
-            format!("! {oracle:?}: {what}{}", excuse.map(|it| format!(" (excused: {it:?})")).unwrap_or_default())
-        });
+        note(lock, || format!("! {oracle:?}: {what}{}", excuse.map_or_default(|it| format!(" (excused: {it:?})"))));
         if let Some(excuse) = excuse {
             return *self.verdict.excuses.entry((oracle, excuse)).or_default() += 1;
         }

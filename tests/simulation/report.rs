@@ -116,7 +116,7 @@ pub(crate) fn tell(schedule: &Schedule, lock: Option<usize>, until: Ms) -> Strin
     schedule.events.truncate(EVENTS / 10);
     let mut text = format!("{schedule}\n");
     for Line { at, text: line, lock: other } in &lines[lines.len().saturating_sub(most)..] {
-        let other = other.filter(|other| Some(*other) != lock).map(|it| format!(" [lock {it}]")).unwrap_or_default();
+        let other = other.filter(|other| Some(*other) != lock).map_or_default(|it| format!(" [lock {it}]"));
         writeln!(text, "{at:>7}  {line}{other}").expect("a string takes any text");
     }
     text

@@ -75,11 +75,11 @@ async fn takes_every_kind(kind: Kind) {
         assert_eq!(other.command(&["RINSPECT", &name]).await.field("state"), Some(&Value::bulk("held")), "{name}");
         let listed = other.command(&["RLOCKS"]).await;
         assert!(listed.items().len() == 1 && format!("{listed:?}").contains(&name), "{name}: {listed:?}");
-        assert!(other.command(&["RLOCKS", "MATCH", "other*"]).await.items().is_empty());
+        assert_eq!(other.command(&["RLOCKS", "MATCH", "other*"]).await.items(), []);
         assert_eq!(client.call(&["RUNLOCK", &name, &token]).await, Value::Integer(1), "{kind} {name}");
     }
 
-    assert!(!client.call(&["RMLOCK", "2", "a", "b", "60000"]).await.items().is_empty());
+    assert_ne!(client.call(&["RMLOCK", "2", "a", "b", "60000"]).await.items(), []);
     let holder = other.command(&["RINSPECT", "a"]).await.field("holder").expect("it is held").text();
     assert_eq!(other.command(&["RBREAK", "a", &holder]).await, Value::Integer(1));
     assert_eq!(client.call(&["SET", "lock:x", "mine", "NX", "PX", "60000"]).await, Value::ok());

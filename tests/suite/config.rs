@@ -48,7 +48,7 @@ fn sample_config_lists_every_key_default_and_range() {
         let is_comment = |line: &&str| line.starts_with(&prefix);
         let comment = std::iter::from_fn(|| rest.next_if(is_comment)?.strip_prefix(&prefix));
         assert_eq!(comment.collect::<Vec<_>>().join(" "), key.doc, "the comment of {}", key.path);
-        let value = key.default().map(|default| format!(" {default}")).unwrap_or_default();
+        let value = key.default().map_or_default(|default| format!(" {default}"));
         let hash = if matches!(key.kind, Kind::Primaries(_)) { "" } else { "#" };
         assert_eq!(rest.next(), Some(format!("{indent}{hash}{name}:{value} # {}", key.range()).as_str()));
         if matches!(key.kind, Kind::Primaries(_)) {

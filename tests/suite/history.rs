@@ -2,6 +2,7 @@
 
 mod ends;
 
+use std::assert_matches;
 use std::fmt::Display;
 use std::fs;
 use std::time::SystemTime;
@@ -183,7 +184,7 @@ async fn the_manuals_query_joins_the_logs_of_several_proxies() {
     // Only the other proxy knows that the lock lasts this long.
     let [renewed] = &ask(&(now_ms() + 45_000).to_string()).await[..] else { panic!("not one holder") };
     assert!(renewed["first"]["owner"] == "second" && renewed["last"]["event"] == "renew", "{renewed}");
-    assert!(ask(&(now_ms() + 600_000).to_string()).await.is_empty());
+    assert_matches!(ask(&(now_ms() + 600_000).to_string()).await[..], []);
 }
 
 #[tokio::test]

@@ -117,7 +117,7 @@ async fn listed_names_are_those_that_clients_use() {
     let lock = granted(&client.call(&["RLOCK", &key, "30000"]).await);
     assert_eq!(names(&client.call(&["RLOCKS"]).await), [key.as_str()]);
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
-    assert!(client.call(&["RLOCKS"]).await.items().is_empty());
+    assert_eq!(client.call(&["RLOCKS"]).await.items(), []);
 }
 
 #[tokio::test]
@@ -275,7 +275,7 @@ async fn one_lock_and_its_permits_are_listed_without_a_scan() {
     assert!(client.call(&["RLOCKS", "MATCH", "a*"]).await.is_error());
     assert_eq!(names(&client.call(&["RLOCKS", "MATCH", "a\\*"]).await), ["a*"]);
     assert_eq!(names(&client.call(&["RLOCKS", "MATCH", "pool"]).await), ["pool", "pool"]);
-    assert!(client.call(&["RLOCKS", "MATCH", "a"]).await.items().is_empty());
+    assert_eq!(client.call(&["RLOCKS", "MATCH", "a"]).await.items(), []);
 }
 
 #[tokio::test]

@@ -60,6 +60,6 @@ async fn primaries(proxy: &Proxy, words: &[&str], input: &str) -> (Option<i32>, 
 /// Each primary's address and state, as the proxy reports them.
 async fn states(proxy: &Proxy) -> Vec<(String, String)> {
     let primaries = proxy.command(&["RPRIMARIES"]).await;
-    let text = |primary: &Value, name| primary.field(name).map(Value::text).unwrap_or_default();
+    let text = |primary: &Value, name| primary.field(name).map_or_default(Value::text);
     primaries.items().iter().map(|primary| (text(primary, "address"), text(primary, "state"))).collect()
 }

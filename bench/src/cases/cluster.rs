@@ -62,7 +62,7 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
 /// Formats the CPU time that a lock and its release cost one server, which bounds the throughput of a set.
 fn cpu_per_primary(all: &[Series]) -> String {
     let row = |series: &Series| {
-        let connections = series.connections.map(|connections| connections.to_string()).unwrap_or_default();
+        let connections = series.connections.map_or_default(|connections| connections.to_string());
         let each = series.spread(|run| run.processor.primaries_us / SHARDS as f64).median;
         vec![series.by.clone(), connections, format!("{each:.1}")]
     };

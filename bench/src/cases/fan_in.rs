@@ -38,10 +38,7 @@ pub fn measure(front: &Front, plan: &Plan) -> Section {
             &["clients", "commands a second", "connections", "failures", "bytes for each client"],
             [numbers.map(grouped).to_vec()],
         ),
-        failures: measured
-            .first_failure
-            .map(|first| format!("- **the first that failed**: {first}\n"))
-            .unwrap_or_default(),
+        failures: measured.first_failure.map_or_default(|first| format!("- **the first that failed**: {first}\n")),
         ..Section::default()
     }
 }

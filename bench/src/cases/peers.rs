@@ -120,7 +120,7 @@ pub(super) fn table(all: &[Series], keys: Keys) -> String {
             each(|run| run.processor.primaries_us),
             failed.to_string(),
         ];
-        let unfairness = series.unfairness().map(|spread| spread.to_string()).unwrap_or_default();
+        let unfairness = series.unfairness().map_or_default(|spread| spread.to_string());
         cells.extend((keys == Keys::Contended).then_some(unfairness));
         cells
     });

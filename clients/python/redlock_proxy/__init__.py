@@ -137,7 +137,7 @@ class Client:
         return self._lease
 
     def _new_term(self, term_type: type[Term], request: Request) -> Term:
-        # Under gevent, and in Python 3.14, an interrupt can leave a mutex locked. So only the first request takes it.
+        # Under gevent, an interrupt can leave a mutex locked. So only the first request takes it.
         if not (lease := self._lease) or not lease.is_usable:
             with _mutex:
                 lease = self._start()

@@ -20,7 +20,7 @@ class Crowd:
     two to the shared connection. While replies are slow, it has one at a time.
     """
 
-    def __init__(self, keys: list[str], holder: str, want_spare: Callable[["Crowd", Turn], None]) -> None:
+    def __init__(self, keys: list[str], holder: str, want_spare: Callable[[Crowd, Turn], None]) -> None:
         self.keys = keys
         self.holder = holder
         """The owner or token of the first request. Its further requests do not queue."""

@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 class Block:
     """One run of a `with` block."""
 
-    lock: "Lock | None"
+    lock: Lock | None
     """None once the block is left: contexts still list it then, and must not keep the client alive."""
     term: Term
     runner: object
     """The task or thread that has entered it."""
     frame: FrameType | None
     """The frame of the `with` statement, until the block is left."""
-    sharers: set["Block"]
+    sharers: set[Block]
     """The open blocks of the term."""
     guard: object = None
     """Closes the block if its `with` statement ends without having done so."""
@@ -92,7 +92,7 @@ class Lock:
 
     _term_type = Term
 
-    def __init__(self, client: "Client", request: Request) -> None:
+    def __init__(self, client: Client, request: Request) -> None:
         self._client = client
         self._request = request
         self._open: dict[Block, None] = {}

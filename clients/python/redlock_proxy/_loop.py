@@ -6,12 +6,10 @@ import os
 import selectors
 import threading
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from ._clock import now
 from ._threads import Outcome, start_thread, unpatched
-
-T = TypeVar("T")
 
 
 class Loop(asyncio.SelectorEventLoop):
@@ -33,7 +31,7 @@ class Loop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return now()
 
-    def submit(self, work: Coroutine[Any, Any, T]) -> Outcome[T]:
+    def submit[T](self, work: Coroutine[Any, Any, T]) -> Outcome[T]:
         outcome: Outcome[T] = Outcome()
 
         def start() -> None:

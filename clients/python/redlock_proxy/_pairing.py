@@ -15,12 +15,11 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from types import FrameType, FunctionType, MethodType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 if TYPE_CHECKING:
     from ._lock import Block
 
-Method = TypeVar("Method", bound=Callable[..., Any])
 
 _WITH_OPCODES = {dis.opmap.get(name) for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
 
@@ -30,13 +29,13 @@ class Pairing:
     frame: FrameType | None
     """The frame that has looked `__exit__` up, until it calls `__enter__`."""
     is_statement: bool
-    block: "Block | None" = None
+    block: Block | None = None
 
 
-_latest: ContextVar["weakref.ref[functools.partial[Any]]"] = ContextVar("redlock_proxy.latest_exit")
+_latest: ContextVar[weakref.ref[functools.partial[Any]]] = ContextVar("redlock_proxy.latest_exit")
 
 
-def paired(in_statement: Callable[..., Any] | None = None) -> Callable[[Method], Method]:
+def paired[Method: Callable[..., Any]](in_statement: Callable[..., Any] | None = None) -> Callable[[Method], Method]:
     """Gives an exit method the argument `_pairing`, unless it is called by hand. `with` prefers `in_statement`."""
 
     def decorate(method: Method) -> Method:
@@ -45,7 +44,7 @@ def paired(in_statement: Callable[..., Any] | None = None) -> Callable[[Method],
     return decorate
 
 
-def pair(block: "Block") -> None:
+def pair(block: Block) -> None:
     """Gives `block` to the exit method that its frame has just looked up, if any."""
     latest = _latest.get(None)
     leave = latest() if latest else None

@@ -100,7 +100,7 @@ class Lane:
     decides which of the two stays. If the whole set is down, the previous one may be the only one that can be had.
     """
 
-    def __init__(self, proxy: "Proxy") -> None:
+    def __init__(self, proxy: Proxy) -> None:
         self._proxy = proxy
         self._line = Line(proxy.connect)
         self._previous: Line | None = None
@@ -357,7 +357,7 @@ class Proxies:
         self.loop.submit(self._disconnect()).result()
         self.loop.end()
 
-    def abandon(self, on_closed: Callable[["Proxies"], None]) -> None:
+    def abandon(self, on_closed: Callable[[Proxies], None]) -> None:
         """Closes after the last cleanup. It neither blocks nor takes a mutex, since the garbage collector calls it."""
 
         async def close_when_idle() -> None:

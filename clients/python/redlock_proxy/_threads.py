@@ -11,16 +11,14 @@ import math
 import sys
 import threading
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._clock import now
-
-T = TypeVar("T")
 
 _LONGEST_SLEEP = 3600.0
 
 
-class Outcome(Generic[T]):
+class Outcome[T]:
     """A result that one thread sets for others.
 
     Unlike a Future or an Event it has no mutex, which an interrupted waiter could leave locked, and so block the loop.

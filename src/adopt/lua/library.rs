@@ -198,7 +198,7 @@ impl Evaluation<'_, '_> {
             let mut table = LuaTable::default();
             match json {
                 Json::Bool(truth) => return Ok(LuaValue::Boolean(truth)),
-                Json::Number(number) => return Ok(number.as_f64().map(LuaValue::Number).unwrap_or_default()),
+                Json::Number(number) => return Ok(number.as_f64().map_or_default(LuaValue::Number)),
                 Json::String(text) => return Ok(LuaValue::Text(text.into())),
                 // A function stands in for `cjson.null`: it is truthy, equals only itself, and becomes null in a reply.
                 Json::Null => return Ok(LuaValue::Function(Builtin::DecodeJson)),

@@ -193,7 +193,7 @@ impl Token {
         let is_value = owner.is_some_and(|owner| owner.kind == OwnerKind::Value);
         let ten = if is_value { b'A' } else { b'a' };
         let mut digits = [0; TOKEN_HEX_DIGITS];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(random) {
+        for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(random) {
             pair.copy_from_slice(&[byte >> 4, byte & 15]);
         }
         for digit in &mut digits {

@@ -85,7 +85,7 @@ impl Evictions {
         let own = format!("{process}/{slot}/");
         match marker.filter(|marker| marker.run.starts_with(&own)) {
             Some(marker) if self.is_ignored || self.count == Some(0) => marker.run.to_string(),
-            _ => own + &self.count.map(|count| count.to_string()).unwrap_or_default(),
+            _ => own + &self.count.map_or_default(|count| count.to_string()),
         }
     }
 

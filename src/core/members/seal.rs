@@ -202,7 +202,7 @@ impl DiskReading {
     /// Returns the seal in `state` for this reading. It vouches for a sound member, and goes on vouching for an intact one.
     pub fn seal_in(&self, state: SealState) -> Seal {
         let is_intact = self.seal.as_ref().is_some_and(|seal| seal.vouches_for(&self.marker)) && !self.is_misloaded();
-        let epoch = Some(self.marker.epoch).filter(|_| self.marker.state == MarkerState::Sound || is_intact);
+        let epoch = (self.marker.state == MarkerState::Sound || is_intact).then_some(self.marker.epoch);
         Seal { run: Arc::clone(&self.marker.run), epoch, state, stamp_ms: 0 }
     }
 

@@ -230,7 +230,7 @@ impl Execution<'_> {
 
         let on_free = self.evaluate(None).ok()?;
         match on_free.change {
-            KeyChange::Nothing => Some(on_free).filter(|_| !self.changes(record.value())),
+            KeyChange::Nothing => (!self.changes(record.value())).then_some(on_free),
             _ => self.evaluate_on(&[record.value(), b"?"].concat(), *left).filter(|it| it.change == KeyChange::Nothing),
         }
     }

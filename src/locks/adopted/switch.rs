@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::AdoptedLocks;
 use crate::lock::{Resource, WatchCounter};
 
-const RETENTION: Duration = Duration::from_secs(365 * 24 * 3_600);
+const RETENTION: Duration = Duration::from_hours(365 * 24);
 
 /// Each error is the reason why the primaries have not decided.
 impl AdoptedLocks {

@@ -78,7 +78,7 @@ impl ClientPresence {
     }
 
     pub(super) fn identity(&self) -> Identity {
-        self.client.as_ref().map(|client| client.identity()).unwrap_or_default()
+        self.client.as_ref().map_or_default(|client| client.identity())
     }
 
     /// Records whether further requests or replies wait for the command in flight.

@@ -129,7 +129,7 @@ impl Coordinator {
             (LockMode::Exclusive, records.into_iter().map(|(token, left)| holder(token, left)).collect(), count)
         };
         let state = if holders.is_empty() { inspect.state() } else { LockState::Held };
-        let mode = Some(mode).filter(|_| state == LockState::Held);
+        let mode = (state == LockState::Held).then_some(mode);
         Inspection { state, mode, holders, count, inspect, addresses, is_incomplete: voters != Voters::Sound }
     }
 

@@ -50,7 +50,7 @@ pub(crate) struct Config<'a>(pub(crate) &'a [Answer]);
 impl Config<'_> {
     pub(crate) fn get(&self, wanted: &str) -> Option<&str> {
         let lists = self.0.iter().filter_map(|reply| if let Answer::Array(list) = reply { Some(list) } else { None });
-        lists.flat_map(|list| list.chunks_exact(2)).find_map(|pair| match pair {
+        lists.flat_map(|list| list.as_chunks::<2>().0).find_map(|pair| match pair {
             [Answer::Bulk(name), Answer::Bulk(value)] if name == wanted => str::from_utf8(value).ok(),
             _ => None,
         })

@@ -59,7 +59,7 @@ pub(crate) struct OwnKeys {
 impl OwnKeys {
     /// `slot` is the primary's hash slot, if it is on a cluster.
     pub(crate) fn new(key_prefix: &[u8], slot: Option<u16>) -> Self {
-        let prefix: Bytes = [slot.map(slot::hash_tag).unwrap_or_default().as_bytes(), key_prefix].concat().into();
+        let prefix: Bytes = [slot.map_or_default(slot::hash_tag).as_bytes(), key_prefix].concat().into();
         let full = |name: &[u8]| Bytes::from([&prefix, name].concat());
         let [marker, members, incarnations, trial] = [MARKER_KEY, MEMBERS_KEY, INCARNATIONS_KEY, TRIAL_KEY].map(full);
         let tail = |reads: &[&[&[u8]]]| {

@@ -120,7 +120,7 @@ impl Sealer {
 
     async fn check(&self) -> Result<Checked, NoVoteReason> {
         let Some(reading) = self.read().await? else { return Ok(Checked::Done) };
-        let found = reading.seal.as_ref().map(Seal::body).unwrap_or_default();
+        let found = reading.seal.as_ref().map_or_default(Seal::body);
         let node = self.settings.node;
         let now = self.clock.now();
         let step = self.members.change(|known| known.seal_step(node, &reading, self.may_seal(), self.id, now));
@@ -150,7 +150,7 @@ impl Sealer {
 
     /// Replaces or deletes the seal. Returns whether it still was the `expected` one.
     async fn write(&self, reading: &DiskReading, expected: &str, new: Option<&Seal>) -> Result<bool, NoVoteReason> {
-        let new = new.map(Seal::body).unwrap_or_default();
+        let new = new.map_or_default(Seal::body);
         let mut commands = self.call([&reading.marker.to_string(), expected, &new, &reading.now_ms.to_string()]);
         if reading.has_stranded_seal() {
             // This replaces the log even while it is switched off.

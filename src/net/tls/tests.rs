@@ -119,7 +119,7 @@ fn handshake(client: &ClientTls, server: &ServerTls) -> Option<HandshakeKind> {
     ];
     while let Some(sender) = peers.iter().position(|peer| peer.wants_write()) {
         let mut bytes = [0; 512];
-        let length = peers[sender].write_tls(&mut &mut bytes[..]).expect("written");
+        let length = peers[sender].write_tls(&mut bytes.as_mut_slice()).expect("written");
         peers[1 - sender].read_tls(&mut &bytes[..length]).expect("read");
         peers[1 - sender].process_new_packets().expect("valid TLS");
     }

@@ -259,7 +259,7 @@ impl History {
 /// Describes how a primary has changed between two observations, or returns `None` if it has not.
 fn primary_event(before: Option<&ObservedPrimary>, primary: &ObservedPrimary) -> Option<(Level, String)> {
     let ObservedPrimary { address, state, since, problem, .. } = primary;
-    let problem = problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
+    let problem = problem.as_ref().map_or_default(|problem| format!(": {problem}"));
     match (before.filter(|before| before.state == *state), state) {
         // The primary has left this state and entered it again between the observations.
         (Some(before), PrimaryState::Up) if before.since < *since => {

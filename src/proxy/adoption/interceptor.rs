@@ -54,7 +54,7 @@ impl Intercept for Interceptor {
     }
 
     fn on_decoded(&mut self, words: &[Bytes], arrived: Option<Moment>, view: ConnectionView<'_>) -> Action {
-        let name = words.first().map(|name| shown(name).to_ascii_lowercase()).unwrap_or_default();
+        let name = words.first().map_or_default(|name| shown(name).to_ascii_lowercase());
         if let Some(transaction) = self.transaction.as_mut().filter(|_| name == "exec") {
             transaction.codes.iter_mut().for_each(|code| code.arrived = arrived);
         }

@@ -176,7 +176,7 @@ impl Rehearsals {
     }
 
     pub(super) fn unseen(&self, pattern: &[u8]) -> Vec<ScriptDigest> {
-        self.patterns.get(pattern).map(|pending| pending.unseen().keys().copied().collect()).unwrap_or_default()
+        self.patterns.get(pattern).map_or_default(|pending| pending.unseen().keys().copied().collect())
     }
 
     /// Judges the kept calls of those scripts that are known by now.

@@ -99,11 +99,11 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
 fn line(lock: Fields<'_>) -> [String; 8] {
     let or_none = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     [
-        lock.bytes("key").map(|key| shown_name(key)).unwrap_or_default(),
+        lock.bytes("key").map_or_default(|key| shown_name(key)),
         lock.text("mode"),
         lock.bytes("owner").map_or_else(|| lock.text("holder"), |owner| shown_name(owner)),
         or_none(lock.text("client")),
-        or_none(lock.number("age").map(duration).unwrap_or_default()),
+        or_none(lock.number("age").map_or_default(duration)),
         lock.number("ttl").map_or("never".to_owned(), duration),
         lock.number("all_waiters").unwrap_or(0).to_string(),
         or_none(first_waiters(lock).map(|waiter| shown_name(waiter)).collect::<Vec<_>>().join(", ")),

@@ -44,9 +44,7 @@ fn credentials(config: &Config) -> (Option<String>, Option<Secret>) {
     // Without passwords of its own, the proxy relays `AUTH`.
     match &config.upstream {
         Some(Upstream::Service(service)) => (service.user.clone(), service.password.clone()),
-        Some(upstream) => {
-            upstream.endpoints().first().map(|it| (it.user.clone(), it.password.clone())).unwrap_or_default()
-        }
+        Some(upstream) => upstream.endpoints().first().map_or_default(|it| (it.user.clone(), it.password.clone())),
         None => (None, None),
     }
 }

@@ -255,7 +255,7 @@ async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
     let Answer::Bulk(info) = proxy.ask(&[b"INFO", b"redlock"], PING_TIMEOUT).await? else { return Err(not_a_proxy()) };
     let maps = primaries.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
     let pause_ms = maps.first().and_then(|first| first.number("pause_ms"));
-    let max_ttl_note = maps.first().map(|first| first.text("max_ttl_note")).unwrap_or_default();
+    let max_ttl_note = maps.first().map_or_default(|first| first.text("max_ttl_note"));
     let primaries: Vec<_> = maps.into_iter().map(ListedPrimary::of).collect::<Option<_>>().ok_or_else(not_a_proxy)?;
     let quorum = info_field(&info, "quorum").and_then(|quorum| quorum.parse().ok()).ok_or_else(not_a_proxy)?;
     let is_new = info_field(&info, "set_wait") == Some("new_set");

@@ -126,9 +126,9 @@ impl<'a> Fields<'a> {
     }
 
     fn field(self, name: &str) -> Option<&'a Answer> {
-        let mut pairs = self.0.chunks_exact(2);
-        pairs.find_map(|pair| {
-            matches!(&pair[0], Answer::Bulk(key) if key.as_ref() == name.as_bytes()).then_some(&pair[1])
+        let (pairs, _) = self.0.as_chunks();
+        pairs.iter().find_map(|[key, value]| {
+            matches!(key, Answer::Bulk(key) if key.as_ref() == name.as_bytes()).then_some(value)
         })
     }
 
@@ -138,7 +138,7 @@ impl<'a> Fields<'a> {
 
     /// Returns a string field, escaped for a terminal, or an empty string if it is missing.
     pub(super) fn text(self, name: &str) -> String {
-        self.bytes(name).map(|text| printable(text)).unwrap_or_default()
+        self.bytes(name).map_or_default(|text| printable(text))
     }
 
     pub(super) fn number(self, name: &str) -> Option<u64> {

@@ -332,7 +332,7 @@ impl Values {
         let member = fields.name.take();
         let (user, password) = self.credentials(entry, fields);
         let tls = self.client_tls(entry, tls, None);
-        let sentinels = sentinels.map(|raw| self.sentinels(entry, raw)).unwrap_or_default();
+        let sentinels = sentinels.map_or_default(|raw| self.sentinels(entry, raw));
         if self.problems.len() == before && (sentinels.0.is_empty() || name.is_none()) {
             let text = "needs both; write `sentinels: [host:26379, …]` and `service: NAME`, as the sentinels call it";
             self.entry_error(entry, text.to_owned());

@@ -308,7 +308,7 @@ pub(crate) async fn set_up(
             std::iter::once(&b"AUTH"[..]).chain(options.credentials.0.iter().map(AsRef::as_ref)).collect();
         script.extend((words.len() > 1).then(|| command(&words)));
     }
-    if options.version != previous.map(|previous| previous.version).unwrap_or_default() {
+    if options.version != previous.map_or_default(|previous| previous.version) {
         script.push(command(&[b"HELLO", if options.version == Version::Resp3 { b"3" } else { b"2" }]));
     }
     let database = |options: &ConnectOptions| options.database.unwrap_or(endpoint.database);

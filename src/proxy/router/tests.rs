@@ -1,5 +1,6 @@
 //! Tests of routing and of the order of its checks.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -64,7 +65,7 @@ fn arguments_come_without_the_command_and_its_subcommand() {
     };
     assert_eq!(arguments("ping hello"), ["hello"]);
     assert_eq!(arguments("CLIENT SETNAME me"), ["me"]);
-    assert!(arguments("COMMAND").is_empty());
+    assert_matches!(arguments("COMMAND")[..], []);
 }
 
 #[test]

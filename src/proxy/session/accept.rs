@@ -225,7 +225,7 @@ impl ConnectionPermits {
     pub(super) fn take(self: &Arc<Self>) -> Option<ConnectionPermit> {
         let max = self.max.load(Ordering::Relaxed);
         let one_more = |taken| (taken < max).then_some(taken + 1);
-        let taken = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
+        let taken = self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
         taken.is_ok().then(|| ConnectionPermit(Arc::clone(self)))
     }
 }

@@ -357,7 +357,7 @@ impl LogOnce {
         };
         let is_first = |logged: &AtomicBool| !logged.load(Ordering::Relaxed) && !logged.swap(true, Ordering::Relaxed);
         if ttl.as_millis() < UNUSUAL_TTL_MS && is_first(&self.short_ttl) {
-            let key = resources.first().map(|resource| text(resource.as_bytes())).unwrap_or_default();
+            let key = resources.first().map_or_default(|resource| text(resource.as_bytes()));
             tracing::warn!(
                 key,
                 ttl_ms = ttl.as_millis(),

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -136,7 +137,7 @@ async fn the_lock_of_a_client_that_is_gone_is_withdrawn() {
     proxy.primaries.answer();
     proxy.primaries.wait_for("withdraw a").await;
     proxy.wait_until_no_clients().await;
-    assert!(proxy.primaries.records("a").is_empty());
+    assert_matches!(proxy.primaries.records("a")[..], []);
     assert_eq!(proxy.service.counters.rlock_abandoned.value(), 1);
 }
 
@@ -153,7 +154,7 @@ async fn client_that_disconnects_right_after_rlock_gets_no_lock() {
     proxy.primaries.answer();
     proxy.primaries.wait_for("withdraw a").await;
     proxy.wait_until_no_clients().await;
-    assert!(proxy.primaries.records("a").is_empty());
+    assert_matches!(proxy.primaries.records("a")[..], []);
 }
 
 #[tokio::test]
@@ -170,7 +171,7 @@ async fn tcp_reset_drops_queued_acquires_but_runs_releases() {
     proxy.wait_until_no_clients().await;
     // The second RLOCK never started, because its reply could not have been delivered.
     assert_eq!(proxy.primaries.log(), ["acquire a", "withdraw a", "release a"]);
-    assert!(proxy.primaries.records("a").is_empty());
+    assert_matches!(proxy.primaries.records("a")[..], []);
     assert_eq!(proxy.service.counters.rlock_abandoned.value(), 1);
 }
 
@@ -268,7 +269,7 @@ async fn lock_whose_reply_is_delayed_past_its_ttl_is_withdrawn() {
     let reasons = [0, 1, 2].map(|index| format!("primary-{index}:6379 answered too late")).join("; ");
     client.expect(&format!("-NOQUORUM 3 of 3 primaries voted, 2 needed in time: {reasons}\r\n$-1\r\n")).await;
     proxy.primaries.wait_for("withdraw quick").await;
-    assert!(proxy.primaries.records("quick").is_empty());
+    assert_matches!(proxy.primaries.records("quick")[..], []);
     assert_eq!(proxy.service.counters.rlock_too_late.value(), 1);
 }
 
@@ -337,7 +338,7 @@ async fn http_request_closes_the_connection() {
     let mut browser = proxy.connect().await;
     browser.send("POST / HTTP/1.1\r\nHost: proxy\r\n\r\nRLOCK a 30000\r\n").await;
     browser.expect_end().await;
-    assert!(proxy.primaries.log().is_empty());
+    assert_matches!(proxy.primaries.log()[..], []);
 }
 
 #[tokio::test]

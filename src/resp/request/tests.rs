@@ -2,6 +2,8 @@
 
 mod inline;
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -106,7 +108,7 @@ fn framing_errors_match_the_messages_of_redis() {
         let (requests, error) = decode(input.as_bytes(), &LIMITS);
         let shown = input.get(..input.len().min(40));
         assert_eq!(error.map(|error| error.to_string()), Some(format!("Protocol error: {expected}")), "{shown:?}");
-        assert!(requests.is_empty());
+        assert_matches!(requests[..], []);
     }
 }
 

@@ -31,7 +31,7 @@ const CONCURRENT_PROGRAMS: usize = 2;
 
 /// Timeout for one test program, which only guards against hangs. It is long because a program's first run fetches and
 /// compiles its dependencies.
-const TIMEOUT: Duration = Duration::from_secs(9 * 60);
+const TIMEOUT: Duration = Duration::from_mins(9);
 
 #[tokio::main]
 async fn main() -> ExitCode {

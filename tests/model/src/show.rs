@@ -16,7 +16,7 @@ pub(crate) fn history(path: Path<State, Action>, primaries: usize) -> String {
     let mut text = String::new();
     for (number, pair) in steps.windows(2).enumerate() {
         let ((_, action), (state, _)) = (&pair[0], &pair[1]);
-        let action = action.as_ref().map(words).unwrap_or_default();
+        let action = action.as_ref().map_or_default(words);
         writeln!(text, "{:3}  {action:64}  {}", number + 1, format_state(state, primaries))
             .expect("writing to a String cannot fail");
     }

@@ -1,6 +1,4 @@
 // The driver of redlock-universal, over ioredis. A lock object of it belongs to one key, and it waits without jitter.
-//
-// Its package asks for Node.js 22; it uses nothing that 20 lacks, and npm only warns.
 import { Redis } from 'ioredis';
 import { createRedlock, IoredisAdapter } from 'redlock-universal';
 import { connectToPrimaries, serve } from '../javascript/driver.mjs';

@@ -211,7 +211,7 @@ impl World {
         let set = self.processes[process].settings.set;
         let previous = client.locks().map(|lock| self.ledger.last_request_of(owner?, lock)).collect();
         for lock in client.locks() {
-            let owner = || owner.map(|owner| format!(", owner {owner}")).unwrap_or_default();
+            let owner = || owner.map_or_default(|owner| format!(", owner {owner}"));
             note(Some(lock), || format!("request {id} at {proxy:?}: {kind:?}, ttl {ttl}, wait {wait}{}", owner()));
             self.ledger.locks.entry(Key::of(lock)).or_insert_with(|| Lock { set, ..Lock::default() }).requests.push(id);
         }

@@ -139,7 +139,7 @@ impl World {
         let show = |what: &str, value: &[u8]| {
             let by = |it: Writer| format!(" ({} of {:?})", it.step, Hosts::one(self.processes[it.process].host));
             note(Some(key.lock), || {
-                format!("  {:?} {what} {}{}", Hosts::one(server), label(value), writer.map(by).unwrap_or_default())
+                format!("  {:?} {what} {}{}", Hosts::one(server), label(value), writer.map_or_default(by))
             });
         };
         // A throttled server runs a command as of its turn. A record that expires before then is not removed early.

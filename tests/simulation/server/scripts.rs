@@ -196,7 +196,7 @@ impl Generator {
         // Distinct scores, of which the arguments' differ too: the order of equal ones would depend on the clock.
         let mut steps = vec![self.random.pick(&[1, 3, 5, 7])];
         steps.extend([-1, -3].into_iter().take(self.random.below(3)));
-        steps.extend(Some(9).filter(|_| self.random.percent(30)));
+        steps.extend(self.random.percent(30).then_some(9));
         let mut commands = Vec::new();
         for (step, reader) in steps.iter().zip(self.readers.iter().cycle().skip(self.random.below(4))) {
             let member = if self.random.percent(5) { format!("member{step}") } else { reader.clone() };
@@ -437,7 +437,7 @@ fn grouped_reclaims_and_repairs_do_what_single_ones_do() {
             grouped.micros = 1_000 * 100 * STEP.cast_unsigned();
             let mut setup = generator.keys(grouped.now_ms());
             // Most of the usual cases need free keys, and a repair's write needs its guards.
-            setup.extend(Some(words(&["DEL", "a", "b"])).filter(|_| seed % 2 == 0));
+            setup.extend((seed % 2 == 0).then(|| words(&["DEL", "a", "b"])));
             if seed % 4 == 0 {
                 let (claim, ttl) = (format!("7 {}", MARKERS[0]), generator.ttl());
                 setup.push(words(&["SET", "marker", MARKERS[0]]));

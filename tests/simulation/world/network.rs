@@ -167,7 +167,7 @@ impl World {
     /// Sends a packet that leaves at `at`.
     pub(super) fn send(&mut self, id: usize, direction: Direction, at: Ms, data: Option<Bytes>) {
         let Connection { proxy, server, .. } = self.network.connections[id];
-        let one_way = (self.round_trip(proxy, server) + u64::from(direction == Direction::Requests)) >> 1;
+        let one_way = u64::midpoint(self.round_trip(proxy, server), u64::from(direction == Direction::Requests));
         let arrives = at + one_way + self.random.between(0, self.setup.jitter);
         let packets = &mut self.network.connections[id].pipes[direction as usize].packets;
         packets.push_back((arrives, data));

@@ -480,7 +480,7 @@ fn rules(config: &PrimariesConfig, settings: Settings, sender: u64) -> Rules {
         attempts: settings.attempts.try_into().expect("a few"),
         retry_delay: Duration::from_millis(settings.retry_delay),
         node_timeout: config.node_timeout,
-        fence_retention: Duration::from_secs(604_800),
+        fence_retention: Duration::from_hours(7 * 24),
         queues: QueueLimits { waiters: 100_000, waiters_per_key: 10_000 },
         sender,
         sessions: SessionRules {

@@ -1,5 +1,7 @@
 //! How the history and the manual's query end holds after outages, stopped proxies and shortened locks.
 
+use std::assert_matches;
+
 use serde_json::{Value as Json, json};
 use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually};
 
@@ -28,7 +30,7 @@ async fn a_release_in_an_outage_is_a_loss() {
     fails(&proxy, &["RUNLOCK", "job", &late.token]).await;
     history(&proxy, "job", 3).await;
     assert_eq!(holds_at(&[proxy.log()], &begin["time_ms"]).await[0]["last"]["reason"], "expired");
-    assert!(holds_at(&[proxy.log()], after).await.is_empty());
+    assert_matches!(holds_at(&[proxy.log()], after).await[..], []);
 }
 
 #[tokio::test]

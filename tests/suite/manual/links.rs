@@ -24,7 +24,7 @@ fn links_lead_to_pages_and_headings() {
     let mut broken = Vec::new();
     let mut seen = 0;
     for page in Page::all() {
-        let folder = Path::new(&page.path).parent().map(Path::to_owned).unwrap_or_default();
+        let folder = Path::new(&page.path).parent().map_or_default(Path::to_owned);
         for (number, line) in page.prose() {
             for target in targets(line).filter(|target| !target.contains("://")) {
                 seen += 1;
@@ -55,7 +55,7 @@ fn resolve(page: &Page, folder: &Path, target: &str) -> Result<(), String> {
 fn files_that_pages_name_exist() {
     let mut missing = Vec::new();
     for page in Page::all().iter().filter(|page| page.path != "CHANGELOG.md") {
-        let folder = Path::new(&page.path).parent().map(Path::to_owned).unwrap_or_default();
+        let folder = Path::new(&page.path).parent().map_or_default(Path::to_owned);
         for (number, line) in page.prose() {
             // A path is relative to the repository root or to the page's own folder.
             let exists = |name: &&str| {

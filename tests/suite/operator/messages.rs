@@ -1,5 +1,6 @@
 //! Messages name the real cause.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use support::{
@@ -48,7 +49,7 @@ async fn hanging_scripts_are_named_and_cost_no_more_connections() {
     assert!(proxy.wait_for_log("but no script").await.contains("silent replica"));
     node.forget_commands();
     node.wait_for("TIME", 30).await;
-    assert!(node.commands_named("EVAL").is_empty());
+    assert_matches!(node.commands_named("EVAL")[..], []);
     assert!(field(&proxy, 0, "last_error").await.contains("SCRIPT FLUSH"));
     node.clear("EVAL");
     node.clear("SCRIPT");

@@ -522,6 +522,6 @@ async fn a_monitor_gets_long_lines_and_its_own_replies() {
     assert_eq!(monitor.call(&["MONITOR"]).await, Value::ok());
     let large = "x".repeat(4 * 1024 * 1024);
     client.call(&["SET", "large", &large]).await;
-    assert!(shown(&mut monitor, |_| true).await == [format!("SET large {large}")]);
+    assert_eq!(shown(&mut monitor, |_| true).await, [format!("SET large {large}")]);
     assert_eq!(monitor.call(&["PING"]).await, Value::Simple("PONG".into()));
 }

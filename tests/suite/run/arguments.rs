@@ -63,7 +63,7 @@ async fn any_environment_arrives_unchanged() {
     let rig = rig().await;
     let name = word().prop_map(|word| {
         let bytes = word.into_vec().into_iter().filter(|byte| *byte != b'=');
-        OsString::from_vec(bytes.chain([b'_']).collect())
+        OsString::from_vec(bytes.chain(*b"_").collect())
     });
     // Variable names that the proxy or an enclosing `run` also uses.
     let own = ["REDLOCK_PARENT", "REDLOCK_KEY", "REDLOCK_TOKEN", "REDLOCK_PROXY_LISTEN", "LISTEN_FDS", "NOTIFY_SOCKET"];

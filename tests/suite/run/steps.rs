@@ -92,7 +92,7 @@ async fn run_and_lock_name_the_holder_that_they_wait_for() {
         let start = format!("redlock-proxy {}: {key}: another client holds the lock: web-1 (expires in ", words[0]);
         assert!(line.starts_with(&start) && line.ends_with("; waiting up to 1m"), "{line}");
         assert_eq!(rig.proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
-        assert!(!quietly(&output(waiter).await).is_empty());
+        assert_ne!(quietly(&output(waiter).await), "");
     }
 }
 

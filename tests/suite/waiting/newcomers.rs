@@ -1,5 +1,6 @@
 //! Requests without WAIT for a lock that has a queue, and owners, which need not wait.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use support::{Action, Direction, Fault, Kind, Proxy, ScriptedNode, Value, eventually, unique_key};
@@ -137,7 +138,7 @@ async fn wait_0_does_not_wait() {
     let attempts = async || nodes.iter().map(|node| node.commands_named("SET").len()).sum::<usize>() >= 6;
     eventually(attempts, "three attempts at two of three primaries").await;
     for node in &nodes {
-        assert!(node.commands_named("PTTL").is_empty());
+        assert_matches!(node.commands_named("PTTL")[..], []);
     }
 }
 

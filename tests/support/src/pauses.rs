@@ -92,7 +92,7 @@ impl Timeline {
         covered.sort_by_key(|period| period.start);
         let (mut pauses, mut from) = (Vec::new(), run.start);
         for period in covered {
-            pauses.extend(Some(from..period.start).filter(|_| period.start.min(run.end) > from + PAUSE));
+            pauses.extend((period.start.min(run.end) > from + PAUSE).then_some(from..period.start));
             from = from.max(period.end);
         }
         pauses

@@ -121,7 +121,7 @@ impl Value {
         let named = |name: &Value| matches!(name, Self::Bulk(_) | Self::Simple(_)) && name.bytes() == field.as_bytes();
         match self {
             Self::Map(pairs) => pairs.iter().find(|(name, _)| named(name)).map(|(_, value)| value),
-            Self::Array(items) => items.chunks_exact(2).find(|pair| named(&pair[0])).map(|pair| &pair[1]),
+            Self::Array(items) => items.as_chunks::<2>().0.iter().find(|pair| named(&pair[0])).map(|pair| &pair[1]),
             other => panic!("neither a map nor an array: {other:?}"),
         }
     }

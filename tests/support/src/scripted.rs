@@ -50,12 +50,12 @@ impl Recorded {
 
     /// One argument as text; 0 is the name.
     pub fn argument(&self, index: usize) -> String {
-        self.arguments.get(index).map(|argument| String::from_utf8_lossy(argument).into_owned()).unwrap_or_default()
+        self.arguments.get(index).map_or_default(|argument| String::from_utf8_lossy(argument).into_owned())
     }
 }
 
 fn name_of(arguments: &[Vec<u8>]) -> String {
-    arguments.first().map(|name| String::from_utf8_lossy(name).to_uppercase()).unwrap_or_default()
+    arguments.first().map_or_default(|name| String::from_utf8_lossy(name).to_uppercase())
 }
 
 type Script = Box<dyn FnMut(&Recorded) -> Action + Send>;

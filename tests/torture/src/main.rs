@@ -184,10 +184,10 @@ fn main() -> ExitCode {
         _ => FaultMix::Clockless,
     };
     let only = arguments.only.and_then(|only| only.to_possible_value());
-    let only = only.map(|only| format!(" ONLY={}", only.get_name())).unwrap_or_default();
+    let only = only.map_or_default(|only| format!(" ONLY={}", only.get_name()));
     let only = if let FaultMix::OnlySentinels(count) = fault_mix { format!("{only} FAILOVERS={count}") } else { only };
     let topology = arguments.topology.to_possible_value().filter(|_| matches!(arguments.only, Some(Only::Keeping)));
-    let only = only + &topology.map(|topology| format!(" TOPOLOGY={}", topology.get_name())).unwrap_or_default();
+    let only = only + &topology.map_or_default(|topology| format!(" TOPOLOGY={}", topology.get_name()));
     let minutes = arguments.minutes;
     let settings: Vec<String> = arguments.settings.iter().map(|(key, value)| format!(" SET={key}={value}")).collect();
 
@@ -276,9 +276,8 @@ fn head(title: &str, setting: &Setting, outcome: Outcome) -> String {
         Outcome::Failed => "FAILED",
         Outcome::NotJudged => "Not judged: the machine was starved",
     };
-    let flags = std::env::var("REDLOCK_TEST_SERVER_ARGUMENTS")
-        .map(|flags| format!("- servers: `{flags}`\n"))
-        .unwrap_or_default();
+    let flags =
+        std::env::var("REDLOCK_TEST_SERVER_ARGUMENTS").map_or_default(|flags| format!("- servers: `{flags}`\n"));
     let head = format!("# {title}, {date} UTC\n\n**{verdict}.**\n\n- commit: {commit}\n- machine: {machine}\n");
     format!("{head}- again: `{repeat}`\n{flags}")
 }

@@ -74,7 +74,7 @@ pub(crate) struct Release {
 impl Held {
     /// Notes that this grant has taken over `previous`.
     pub(crate) fn replacing(mut self, previous: Option<Held>) -> Self {
-        self.replaced = previous.map(|held| [held.replaced, vec![held.token]].concat()).unwrap_or_default();
+        self.replaced = previous.map_or_default(|held| [held.replaced, vec![held.token]].concat());
         self
     }
 

@@ -193,7 +193,7 @@ impl Report {
              | an answer to WAIT behind its time | {latest} |\n\n\
              ## Proxies\n\n| INFO redlock, all proxies | |\n|---|---:|\n{}{}",
             counters.concat(),
-            self.idle.map(idle).unwrap_or_default()
+            self.idle.map_or_default(idle)
         )
     }
 }

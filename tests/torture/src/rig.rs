@@ -279,7 +279,7 @@ impl Rig {
         for (number, proxy) in self.proxies.iter().enumerate() {
             let primaries = proxy.lock().await.command(&["RPRIMARIES"]).await;
             for primary in primaries.items() {
-                let field = |name| primary.field(name).map(Value::text).unwrap_or_default();
+                let field = |name| primary.field(name).map_or_default(Value::text);
                 lines.push(format!("proxy {number}, {}: {} {}", field("address"), field("state"), field("reason")));
             }
         }

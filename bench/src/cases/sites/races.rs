@@ -53,9 +53,7 @@ pub(super) fn row(title: &str, round_trip: Duration, timed: &Races, counted: &[R
         _ => format!("{:.1}", median(times.iter().map(|time| time.div_duration_f64(unit)))),
     };
     let mut row = vec![title.to_owned(), middle(&[round_trip], millisecond), counted[0].last_replies.len().to_string()];
-    row.extend(
-        (0..3).map(|index| counted.get(index).map(|races| races.failures.len().to_string()).unwrap_or_default()),
-    );
+    row.extend((0..3).map(|index| counted.get(index).map_or_default(|races| races.failures.len().to_string())));
     row.extend([millisecond, round_trip].map(|unit| middle(&timed.winners, unit)));
     row.push(middle(&timed.last_replies, round_trip));
     row

@@ -66,6 +66,7 @@ impl Strategy<Arc<Pool>> for ShortWaits<'_> {
         reply_timeout(self.lock, proxies, Duration::ZERO)
     }
 
+    #[expect(clippy::unused_async_trait_impl, reason = "the dismissal is read when the future is polled")]
     async fn prepare(&mut self, _: &mut Session<Arc<Pool>>) -> Result<(), RequestError> {
         if self.dismissal.has_arrived() { Err(RequestError::Unsent(DISMISSED.to_owned())) } else { Ok(()) }
     }

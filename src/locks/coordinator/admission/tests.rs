@@ -111,7 +111,7 @@ impl Fixture {
                 max: 1_000_000,
                 max_per_connection: 1_024,
             },
-            fence_retention: Duration::from_secs(604_800),
+            fence_retention: Duration::from_hours(7 * 24),
             queues: QueueLimits { waiters: 100, waiters_per_key: 100 },
             sender: 0,
         };

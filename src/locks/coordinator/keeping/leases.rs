@@ -464,7 +464,7 @@ impl LockSession {
 
 /// Increments `slots`. Returns false, without incrementing, if it has reached `max`.
 pub(crate) fn take_slot(slots: &AtomicUsize, max: usize) -> bool {
-    slots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| (taken < max).then_some(taken + 1)).is_ok()
+    slots.try_update(Ordering::Relaxed, Ordering::Relaxed, |taken| (taken < max).then_some(taken + 1)).is_ok()
 }
 
 /// Why no further session lock is accepted.

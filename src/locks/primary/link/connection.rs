@@ -44,7 +44,7 @@ use crate::protocol::{Answer, encode_request};
 const LOG_TARGET: &str = "redlock_proxy::primary::link::connection";
 
 /// Stands in for a timer that is not needed.
-const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
+const NEVER: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// The state machine, without I/O, of one connection to a primary: it builds pipelined batches of lock operations,
 /// turns replies into votes, and enforces deadlines.

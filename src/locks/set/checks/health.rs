@@ -28,7 +28,7 @@ impl Primaries {
         }
         obstacles.extend(self.durability_obstacle());
         let of_members = |known: &Membership| (Some(known.quarantine()), known.max_ttl_excess(self.now()));
-        let (pause, max_ttl_excess) = self.shared().map(|shared| shared.read(of_members)).unwrap_or_default();
+        let (pause, max_ttl_excess) = self.shared().map_or_default(|shared| shared.read(of_members));
         Snapshot { primaries, voting, quorum, ready, keeps_locks, wait, obstacles, pause, max_ttl_excess }
     }
 }

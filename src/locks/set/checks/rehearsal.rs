@@ -144,7 +144,7 @@ impl Primaries {
     }
 
     async fn try_refill(&self, voters: &[NodeId]) -> Result<Vec<(Resource, Token)>, Obstacle> {
-        let quarantine = self.shared().map(|shared| shared.read(Membership::quarantine)).unwrap_or_default();
+        let quarantine = self.shared().map_or_default(|shared| shared.read(Membership::quarantine));
         let refiller = self.rehearsals.refiller.as_ref().filter(|refiller| quarantine > refiller.wait);
         let Some(refiller) = refiller.filter(|_| !voters.is_empty()) else { return Ok(Vec::new()) };
         // A cancelled rehearsal may have left connections to servers that are gone.

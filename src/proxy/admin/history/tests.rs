@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 fn second(seconds: u64) -> Moment {
@@ -40,7 +42,7 @@ fn events(history: &History) -> Vec<(&str, u64)> {
 fn an_outage_between_two_observations_is_an_event() {
     let mut history = History::new(observed(0, PrimaryState::Up, 0));
     history.record(observed(1, PrimaryState::Up, 0));
-    assert!(events(&history).is_empty());
+    assert_matches!(events(&history)[..], []);
     history.record(observed(2, PrimaryState::Up, 2));
     assert_eq!(events(&history), [("Primary a:1 briefly did not vote: restarted", 1)]);
 }

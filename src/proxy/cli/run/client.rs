@@ -198,7 +198,7 @@ async fn connect(proxy: &Endpoint) -> Result<Conversation, RequestError> {
     let mut open = Conversation::new(socket, MAX_REPLY_BYTES, MAX_DEPTH);
     let Some(words) = open.log_in(proxy).await.map_err(failed)? else { return Ok(open) };
     let warning = proxy.password.as_ref().and_then(Secret::warning);
-    let warning = warning.map(|warning| format!(" The password {warning}.")).unwrap_or_default();
+    let warning = warning.map_or_default(|warning| format!(" The password {warning}."));
     Err(RequestError::Reply(printable(&words) + &warning))
 }
 

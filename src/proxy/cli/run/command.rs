@@ -312,7 +312,7 @@ fn processes_from_ps() -> Vec<Process> {
     };
     // Leave out the `ps` process itself.
     let own = i32::try_from(ps.id()).ok().and_then(Pid::from_raw);
-    let lines = ps.wait_with_output().map(|output| output.stdout).unwrap_or_default();
+    let lines = ps.wait_with_output().map_or_default(|output| output.stdout);
     let lines = String::from_utf8_lossy(&lines);
     lines.lines().filter_map(parse_ps_line).filter(|process| Some(process.id) != own).collect()
 }

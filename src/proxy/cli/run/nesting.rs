@@ -68,7 +68,7 @@ struct JobLock {
 impl JobLock {
     fn encode(&self) -> String {
         let [key, token] = [&self.key, &self.token].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
-        format!("{key},{token},{}", self.fence.map(|fence| fence.to_string()).unwrap_or_default())
+        format!("{key},{token},{}", self.fence.map_or_default(|fence| fence.to_string()))
     }
 
     fn decode(text: &str) -> Option<Self> {

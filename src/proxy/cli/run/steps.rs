@@ -124,7 +124,7 @@ pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
         let request =
             Request { key, times, options, takes_over: *take_over, names_holder: true, is_direct: source.is_direct() };
         let held = take(client, &request, |text| print_message("lock", key, &text)).await?;
-        let fence = held.fence().map(|fence| format!("{fence}\n")).unwrap_or_default();
+        let fence = held.fence().map_or_default(|fence| format!("{fence}\n"));
         let mut stdout = io::stdout();
         if let Err(error) = write!(stdout, "{}\n{fence}", held.token()).and_then(|()| stdout.flush()) {
             // Without its token, the lock could only expire.
@@ -177,7 +177,7 @@ async fn send_within<'a>(
         let within = until.min(now().after(RUN_STEP_TIMEOUT / 2));
         match client.send(command(Some(within)), RUN_STEP_TIMEOUT).await {
             // A reclaim counts only within the previous validity.
-            Ok(answer) => return Ok(Some(answer).filter(|_| now() < until)),
+            Ok(answer) => return Ok((now() < until).then_some(answer)),
             Err(error) => match client.fail_over(&error, until.since(now()).min(RUN_STEP_TIMEOUT / 2)).await {
                 Err(Error::Unavailable(_)) => return Ok(None),
                 other => other?,

@@ -22,7 +22,7 @@ fn leftmost_error_is_reported() {
 #[test]
 fn within_takes_up_to_a_day() {
     let within = |value| parse(&format!("job t 1000 WiThIn{value}")).map(|command| command.within);
-    let day = Duration::from_secs(86_400);
+    let day = Duration::from_hours(24);
     assert_eq!(within(" 86400000"), Ok(Some(day)));
     assert_eq!(within(" 0"), Ok(None));
     assert_eq!(within(" 86400001"), Err(CommandError::TimeoutRange(day)));

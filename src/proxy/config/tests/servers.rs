@@ -1,5 +1,6 @@
 //! Tests of server lists and the quorum.
 
+use std::assert_matches;
 use std::str::FromStr as _;
 
 use super::*;
@@ -173,8 +174,8 @@ fn even_or_single_primary_count_warns() {
     );
     let even = warnings("a:1,b:1,c:1,d:1");
     assert_eq!(even, [format!("{place}4 primaries tolerate the loss of 1, and so do 3; configure an odd number")]);
-    assert!(warnings("a:1,b:1,c:1").is_empty());
-    assert!(warnings("a:1,b:1,c:1,d:1,e:1").is_empty());
+    assert_matches!(warnings("a:1,b:1,c:1")[..], []);
+    assert_matches!(warnings("a:1,b:1,c:1,d:1,e:1")[..], []);
 }
 
 #[test]

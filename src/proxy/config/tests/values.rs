@@ -1,5 +1,7 @@
 //! Tests of single values: defaults, ranges and types.
 
+use std::assert_matches;
+
 use super::*;
 use crate::limits::{CLOCK_DRIFT_PPM, KEY_PREFIX_BYTES, SET_NAME_BYTES};
 
@@ -211,7 +213,7 @@ fn password_file_must_be_nonempty_and_should_be_private() {
         fs::set_permissions(&file, fs::Permissions::from_mode(mode)).expect("our own file");
         given.flag("auth.password_file", &file)
     };
-    assert!(with_file("hidden\n", 0o640).warnings().is_empty());
+    assert_matches!(with_file("hidden\n", 0o640).warnings()[..], []);
     let warning = with_file("hidden\n", 0o644).warnings();
     assert_eq!(warning, ["--set auth.password_file: auth.password_file: others may read \"secret\"; `chmod o-r` it"]);
     assert!(with_file("\nhidden\n", 0o600).refusal().contains("\"secret\": its first line is empty; it must be"));

@@ -520,7 +520,7 @@ pub(super) fn database_in(word: &[u8]) -> Option<u32> {
 /// Generates a random hex string to send with `ECHO`, so that the reply cannot be mistaken for any other.
 fn nonce() -> [u8; NONCE_BYTES] {
     let mut nonce = [0; NONCE_BYTES];
-    for (digits, byte) in nonce.chunks_exact_mut(2).zip(SystemEntropy.token_bytes()) {
+    for (digits, byte) in nonce.as_chunks_mut::<2>().0.iter_mut().zip(SystemEntropy.token_bytes()) {
         for (digit, half) in digits.iter_mut().zip([byte >> 4, byte & 0x0f]) {
             *digit = char::from_digit(half.into(), 16).map_or(b'0', |digit| digit as u8);
         }

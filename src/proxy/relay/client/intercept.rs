@@ -227,7 +227,7 @@ impl UpstreamRelay {
 
     /// Returns the locks of the client's open transaction.
     pub(crate) fn queued_locks(&self) -> Vec<Resource> {
-        self.interceptor.as_ref().map(|interceptor| interceptor.queued_locks()).unwrap_or_default()
+        self.interceptor.as_ref().map_or_default(|interceptor| interceptor.queued_locks())
     }
 
     /// Calls the interceptor, if there is one.

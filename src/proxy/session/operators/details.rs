@@ -216,9 +216,9 @@ impl Inquiry {
                 self.unknown.remove(&id);
             }
             ["queue", lock, length, ref first @ ..] => {
-                let waiter = |pair: &[&str]| Some((pair[0].parse().ok()?, text_in(pair[1])));
-                let queue =
-                    Queue { length: length.parse().ok()?, first: first.chunks_exact(2).filter_map(waiter).collect() };
+                let waiter = |pair: &[&str; 2]| Some((pair[0].parse().ok()?, text_in(pair[1])));
+                let (pairs, _) = first.as_chunks();
+                let queue = Queue { length: length.parse().ok()?, first: pairs.iter().filter_map(waiter).collect() };
                 self.queues.entry(lock_in(lock)?).or_default().insert(proxy, queue);
             }
             _ => return None,

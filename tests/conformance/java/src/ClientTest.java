@@ -163,12 +163,7 @@ final class ClientTest {
 
   @Test
   void anotherThreadClosesTheTermEvenIfInterrupted() throws Exception {
-    Executor threads = task -> new Thread(task).start();
-    if (Runtime.version().feature() >= 21) {
-      var factory = Executors.class.getMethod("newVirtualThreadPerTaskExecutor");
-      threads = (Executor) factory.invoke(null);
-    }
-
+    Executor threads = Thread::startVirtualThread;
     var taken = new FutureTask<>(() -> locks.acquire(Rig.lasting("threads")));
     threads.execute(taken);
     Term term = taken.get();

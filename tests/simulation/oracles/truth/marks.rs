@@ -90,7 +90,7 @@ impl World {
         note(None, || {
             let marker = marker.as_ref().map(Marker::to_string);
             let state = marker.as_deref().and_then(|it| it.rsplit(' ').next()).unwrap_or("blank");
-            let members = record.as_ref().map(Members::to_string).unwrap_or_default();
+            let members = record.as_ref().map_or_default(Members::to_string);
             let by = writer.map_or(NONE, |it| Hosts::one(self.processes[it.process].host));
             format!("  {:?} is {state} in set {set} [{members}], by {by:?}", Hosts::one(server))
         });
@@ -137,8 +137,7 @@ impl World {
         let stored = self.stored(server, set, "redlock-proxy:incarnations").and_then(Incarnations::parse);
         for member in 0..MEMBERS {
             let name = Name::new(&self.member_name(member)).expect("a valid name");
-            self.truth.sets[set].incarnations[server][member] =
-                stored.as_ref().map(|it| it.of(&name)).unwrap_or_default();
+            self.truth.sets[set].incarnations[server][member] = stored.as_ref().map_or_default(|it| it.of(&name));
         }
     }
 

@@ -117,7 +117,7 @@ impl Key {
                 }
                 self.get()
             }
-            Command::LastDigit => Value::bulk(self.value().map(|value| (value % 10).to_string()).unwrap_or_default()),
+            Command::LastDigit => Value::bulk(self.value().map_or_default(|value| (value % 10).to_string())),
             Command::Exists => flag(self.entry.is_some()),
             Command::Strlen => Value::Integer(self.value().map_or(0, |value| i64::from(value.max(1).ilog10()) + 1)),
             Command::Type => Value::simple(if self.entry.is_some() { "string" } else { "none" }),

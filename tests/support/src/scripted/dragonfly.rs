@@ -211,7 +211,7 @@ impl Connection {
     fn execute(&mut self, arguments: Arguments) -> Vec<u8> {
         let recorded = Recorded { at: std::time::Instant::now(), connection: self.caller.id, arguments };
         let arguments = &recorded.arguments;
-        let second = arguments.get(1).map(|word| String::from_utf8_lossy(word).to_uppercase()).unwrap_or_default();
+        let second = arguments.get(1).map_or_default(|word| String::from_utf8_lossy(word).to_uppercase());
         let reply = match (name_of(arguments).as_str(), second.as_str()) {
             ("CLIENT", "REPLY" | "NO-EVICT" | "NO-TOUCH" | "UNBLOCK") => {
                 let text = "ERR Unknown subcommand or wrong number of arguments for";

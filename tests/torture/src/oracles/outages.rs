@@ -96,7 +96,7 @@ impl Outages {
             let members = quarantines.filter(|it| it.during.contains(&at)).map(|it| it.member).collect();
             outages.losses.events.push(Event { members, during: at..at + RECONNECT, trouble: Trouble::Loss });
         }
-        let first = round.attempts.first().map(|attempt| attempt.at).unwrap_or_default();
+        let first = round.attempts.first().map_or_default(|attempt| attempt.at);
         for proxy in 0..PROXIES {
             let stalls = stalls.iter().filter(|stall| first <= stall.end);
             outages.views[proxy].absences.extend(stalls.flat_map(|stall| impair(0..PRIMARIES, stall, None)));

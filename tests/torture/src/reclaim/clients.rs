@@ -234,7 +234,7 @@ impl<'a> Client<'a> {
             }
             // Short requests leave time for the release, and go to both proxies.
             let left = lock.deadline().saturating_sub(self.stage.now()).min(ttl / 4).as_millis();
-            match self.extend(&lock, Some(left).filter(|_| way != Way::Wait)).await {
+            match self.extend(&lock, (way != Way::Wait).then_some(left)).await {
                 Ok(answer) if answer.arrived < lock.deadline() => {
                     self.stage.observed().history.extended(lock.id, answer);
                     lock.answer = answer;

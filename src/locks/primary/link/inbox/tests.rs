@@ -2,6 +2,8 @@
 
 mod backlog;
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
 
@@ -84,7 +86,7 @@ fn release(inbox: &Inbox, round: Option<&Arc<Recorder>>) -> Operation {
 fn opened(capacity: usize) -> Inbox {
     let inbox = inbox(capacity);
     inbox.open();
-    assert!(written(&inbox).is_empty());
+    assert_matches!(written(&inbox)[..], []);
     inbox
 }
 

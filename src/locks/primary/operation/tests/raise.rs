@@ -6,7 +6,7 @@ use super::*;
 use crate::lock::{FenceNumber, RaiseVote, RecordCheck};
 use crate::primary::scripts::RAISE;
 
-const RETENTION: Duration = Duration::from_secs(604_800);
+const RETENTION: Duration = Duration::from_hours(7 * 24);
 
 /// Whether raising the fencing counter is followed by a `GET` of the lock's key.
 #[derive(Clone, Copy, PartialEq)]

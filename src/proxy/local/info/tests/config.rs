@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::Duration;
 
 use super::*;
@@ -32,7 +33,7 @@ fn the_parameters_that_tools_look_for_have_values() {
         pairs(&mut fixture, "config get SAVE s* nope maxclients"),
         [("SAVE".to_owned(), String::new()), all[3].clone()]
     );
-    assert!(pairs(&mut fixture, "CONFIG GET nope").is_empty());
+    assert_matches!(pairs(&mut fixture, "CONFIG GET nope")[..], []);
     fixture.limits.idle_timeout = None;
     assert_eq!(pairs(&mut fixture, "CONFIG GET timeout"), [("timeout".to_owned(), "0".to_owned())]);
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 fn answer(sent: u64, arrived: u64, validity: u64) -> Answer {
@@ -37,5 +39,5 @@ fn carried_over_history_keeps_the_largest_fence_number() {
     next.assert_fences_rise();
     let behind = next.granted("behind", "job", answer(200, 201, 5));
     next.fenced(behind, 10);
-    assert!(!next.order_violations().is_empty());
+    assert_matches!(next.order_violations()[..], [_, ..]);
 }
