@@ -31,6 +31,8 @@ final class UnixSocketClient extends RedisClient {
     return new UnixSocketClient(resources);
   }
 
+  // Lettuce 7 deprecates this method, but calls it and has no replacement.
+  @SuppressWarnings("deprecation")
   @Override
   protected void connectionBuilder(
       Mono<SocketAddress> unused,
