@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -22,7 +23,7 @@ obtain with the holder's token: <nil>
 refresh: <nil>
 ttl is 30 to 60 s: <nil> true
 obtain, three retries: redislock: not obtained, asked to wait 4 times
-obtain, until the context ends: context deadline exceeded
+obtain, until the context ends: deadline exceeded true
 obtain, released at the second retry: asked to wait 2 times
 ttl of a lock released: <nil> 0s
 refresh of a lock released: redislock: not obtained
@@ -99,7 +100,7 @@ func observe(port string, protocol int) string {
 	endless := redislock.ExponentialBackoff(16*time.Millisecond, 32*time.Millisecond)
 	_, err = locker.Obtain(soon, key, time.Minute, &redislock.Options{RetryStrategy: endless})
 	cancel()
-	see("obtain, until the context ends: %v", err)
+	see("obtain, until the context ends: deadline exceeded %v", errors.Is(err, context.DeadlineExceeded))
 	patient := &waits{RetryStrategy: redislock.LinearBackoff(time.Millisecond), meanwhile: func(count int) {
 		if count == 2 {
 			first.Release(ctx)

@@ -22,12 +22,13 @@ NPM = """redlock@3.1.2 redlock@4.0.0 redlock@4.1.0 redlock@4.2.0 redlock@5.0.0-b
 PYPI = "redis==5.2.1 redis==8.2.1 pottery==3.0.1 celery-redbeat==2.4.2 python-redis-lock==4.0.1 rq==3.1.0"
 GO = """github.com/bsm/redislock@v0.3.0 github.com/bsm/redislock@v0.9.4 github.com/bsm/redislock@v0.10.0
     github.com/go-redsync/redsync/v4@v4.10.0 github.com/go-redsync/redsync/v4@v4.15.0"""
+MAVEN = "org.redisson:redisson:4.7.0"
 CRATES = "rslock@0.7.3 redlock@2.0.0"
 # Folders of this repository, whose lock files name the packages.
 JAVA = ["tests/interop/locks/java", "tests/peers/redisson"]
 PYTHON = {"tests/peers/aioredlock": "aioredlock", "tests/peers/redlock-py": "redlock"}
 # The number of the table's scripts that these packages contain.
-FOUND = 118
+FOUND = 133
 
 ROOT = Path("../../..").resolve()
 BUILD = Path("build").resolve()
@@ -46,12 +47,13 @@ def packages():
     """Archives and source files."""
     BUILD.mkdir(exist_ok=True)
     complete = BUILD / "complete"
-    if not complete.exists() or complete.read_text() != NPM + PYPI:
+    if not complete.exists() or complete.read_text() != NPM + PYPI + MAVEN:
         output("npm", "pack", "--silent", "--ignore-scripts", *NPM.split())
+        output("mvn", "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy", f"-Dartifact={MAVEN}", f"-DoutputDirectory={BUILD}")
         output(ROOT / "scripts/venv", ROOT / "tests/peers/aioredlock")
         for name in PYPI.split():
             output(ROOT / "tests/peers/aioredlock/.venv/bin/python", "-m", "pip", "download", "--no-deps", "--only-binary=:all:", name)
-        complete.write_text(NPM + PYPI)
+        complete.write_text(NPM + PYPI + MAVEN)
     yield from BUILD.iterdir()
     for name in GO.split():
         yield Path(re.search(r'"Zip": "(.*)"', output("go", "mod", "download", "-json", name))[1])
