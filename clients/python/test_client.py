@@ -363,12 +363,12 @@ class Locks(unittest.IsolatedAsyncioTestCase):
 
 
 class Processes(unittest.TestCase):
-    def run_program(self, source: str, prelude: str = "") -> None:
+    def run_program(self, source: str, prelude: str = "", stderr: str = "") -> None:
         start = f"{prelude}\nimport os, sys\nfrom redlock_proxy import *\nlocks = Client(sys.argv[1])\n"
         url = os.environ["PROXIES"].replace("127.0.0.1", "localhost")
         words = [sys.executable, "-Wignore::DeprecationWarning", "-c", start + textwrap.dedent(source), url]
         done = subprocess.run(words, capture_output=True, text=True, timeout=120)
-        self.assertEqual((done.returncode, done.stdout, done.stderr), (0, "done\n", ""))
+        self.assertEqual((done.returncode, done.stdout, done.stderr), (0, "done\n", stderr))
 
     def test_forked_children_leave_their_parent_alone(self) -> None:
         self.run_program("""
@@ -423,8 +423,10 @@ class Processes(unittest.TestCase):
         """
         # eventlet announces its own deprecation. Its resolver would query a name server.
         prelude = "import os, warnings; warnings.simplefilter('ignore'); os.environ['EVENTLET_NO_GREENDNS'] = 'yes'"
-        self.run_program(source, f"{prelude}; import eventlet")
-        self.run_program(source, f"{prelude}; import eventlet; eventlet.monkey_patch()")
+        for start in f"{prelude}; import eventlet", f"{prelude}; import eventlet; eventlet.monkey_patch()":
+            # eventlet complains of a mutex that it cannot patch, even without the package.
+            control = [sys.executable, "-c", f"{start}; eventlet.monkey_patch()"]
+            self.run_program(source, start, subprocess.run(control, capture_output=True, text=True, check=True).stderr)
 
     def test_freezegun_stops_neither_timeouts_nor_renewals(self) -> None:
         self.run_program("""

@@ -20,8 +20,7 @@ from typing import TYPE_CHECKING, Any, cast
 if TYPE_CHECKING:
     from ._lock import Block
 
-
-_WITH_OPCODES = {dis.opmap.get(name) for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
+_WITH_OPCODE = dis.opmap["LOAD_SPECIAL"]
 
 
 @dataclass
@@ -62,6 +61,13 @@ def pair(block: Block) -> None:
         block.guard = weakref.ref(leave, close_if_abandoned)
 
 
+def _outside_helpers(frame: FrameType) -> FrameType:
+    """Skips the private functions through which ExitStack looks a method up."""
+    is_library = frame.f_globals.get("__name__") in ("contextlib", "inspect")
+    is_helper = is_library and frame.f_code.co_name.startswith("_")
+    return _outside_helpers(frame.f_back) if is_helper and frame.f_back else frame
+
+
 class _PairedExit:
     """Passes for the function that it wraps, which `unittest.mock` inspects to choose the kind of a mock."""
 
@@ -78,12 +84,15 @@ class _PairedExit:
         return self._method(*arguments)
 
     def __get__(self, lock: object, _: object = None) -> Callable[..., Any]:
-        frame = sys._getframe(1)
-        is_statement = frame.f_code.co_code[frame.f_lasti] in _WITH_OPCODES
+        caller = sys._getframe(1)
+        is_statement = caller.f_code.co_code[caller.f_lasti] == _WITH_OPCODE
+        frame = caller if is_statement else _outside_helpers(caller)
         function = self._in_statement if is_statement else self._method
         method = function if lock is None else MethodType(function, lock)
-        if lock is not None and not is_statement:
+        is_by_hand = lock is not None and not is_statement and frame is caller
+        if is_by_hand:
             return method
+
         # A partial has no frame of its own, so no traceback keeps it alive.
         leave = functools.partial(method, _pairing=Pairing(frame, is_statement))
         _latest.set(weakref.ref(leave))
