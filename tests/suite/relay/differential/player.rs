@@ -201,7 +201,8 @@ impl Connection {
 }
 
 /// The proxy's own probes of the upstream, as MONITOR prints them.
-const PROBES: [&[u8]; 3] = [b" \"ECHO\" \"redlock-proxy\"\r\n", b" \"ROLE\"\r\n", b" \"INFO\" \"server\"\r\n"];
+const PROBES: [&[u8]; 4] =
+    [b" \"ECHO\" \"redlock-proxy\"\r\n", b" \"ROLE\"\r\n", b" \"HELLO\" \"2\"\r\n", b" \"INFO\" \"server\"\r\n"];
 
 fn probes_in(bytes: &[u8]) -> usize {
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
