@@ -90,6 +90,8 @@ pub(super) struct Peer {
     pub(super) upstream: Option<UpstreamIdentity>,
     /// Whether it has missed a roll call, and answered none since. The next does not wait for it.
     is_silent: bool,
+    /// Whether the log has said that it lacks a pattern.
+    is_reported: bool,
     tags: Vec<String>,
 }
 
@@ -143,7 +145,7 @@ impl Peer {
         let (tags, name) = str::from_utf8(content).ok()?.split_once(' ')?;
         let tags =
             tags.split(',').filter(|tag| tag.len() == 17).take(3 * ADOPTED_PATTERNS + 2).map(str::to_owned).collect();
-        Some(Self { name: shown(name.as_bytes()), upstream: None, is_silent: false, tags })
+        Some(Self { name: shown(name.as_bytes()), upstream: None, is_silent: false, is_reported: false, tags })
     }
 }
 
@@ -200,7 +202,7 @@ impl Peers {
         let mut state = self.state();
         state.peers.retain(|_, (_, heard)| is_recent(heard));
         state.departed.retain(|(_, heard)| is_recent(heard));
-        self.note_peers(&state);
+        self.note_peers(&mut state);
     }
 
     pub(super) fn leave(&self) {
@@ -333,7 +335,7 @@ impl Peers {
                 if peer.may_share(self.switches.upstream.tag()) && state.departed.len() < PEERS {
                     state.departed.push_back((peer, Instant::now()));
                 }
-                self.note_peers(&state);
+                self.note_peers(&mut state);
             }
             b"keep" => {
                 self.scripts.load(content);
@@ -376,7 +378,6 @@ impl Peers {
             }
             known.tags = peer.tags;
         } else if state.peers.len() < PEERS {
-            self.warn_of_missing(&peer);
             if peer.may_share(self.switches.upstream.tag()) {
                 state.departed.pop_front();
             }
@@ -388,8 +389,10 @@ impl Peers {
         self.own().tags != before
     }
 
-    fn warn_of_missing(&self, peer: &Peer) {
-        let Some(pattern) = self.missing_from(peer) else { return };
+    fn warn_of_missing(&self, peer: &mut Peer) {
+        let Some(pattern) = self.missing_from(peer).filter(|_| !peer.is_reported) else { return };
+        peer.is_reported = true;
+
         let result =
             if self.adopt.has_shadows { "new locks begin on the upstream" } else { "a lock can have two holders" };
         tracing::warn!(
@@ -406,7 +409,10 @@ impl Peers {
     }
 
     /// Passes a change among the proxies on.
-    fn note_peers(&self, state: &State) {
+    fn note_peers(&self, state: &mut State) {
+        // Not only at the first message, since a pattern's switch may be read later.
+        state.peers.values_mut().for_each(|(peer, _)| self.warn_of_missing(peer));
+
         let peers = || state.peers.values().map(|(peer, _)| peer);
         let differing = peers().filter(|peer| self.missing_from(peer).is_some());
         self.counters.adopt_differing_proxies.set(differing.count() as u64);
@@ -440,7 +446,7 @@ impl Peers {
         tags.extend(pending.iter().filter(is_served).map(|pattern| tag('g', pattern)));
         tags.push(format!("u{}", self.switches.upstream.tag()));
         tags.extend(self.adopt.has_shadows.then(|| SHADOWS.to_owned()));
-        Peer { name: self.name.clone(), upstream: None, is_silent: false, tags }
+        Peer { name: self.name.clone(), upstream: None, is_silent: false, is_reported: false, tags }
     }
 
     fn announce(&self, kind: &str) {

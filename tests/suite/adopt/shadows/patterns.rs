@@ -65,6 +65,19 @@ async fn a_switched_pattern_waits_for_a_proxy_that_lacks_it() {
 }
 
 #[tokio::test]
+async fn a_switch_reports_a_known_proxy_that_lacks_its_pattern() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let pending = || lacking(&fleet).set("adopt_pending", "lock:*");
+    let first = start(pending()).await;
+    assert_eq!(first.command(&["RLOCKS", "ADOPTION", "lock:*", "SWITCH"]).await, Value::ok());
+
+    let old = start(lacking(&fleet)).await;
+    let later = start(pending()).await;
+    let line = later.wait_for_log("another proxy lacks a pattern").await;
+    assert!(line.contains("lock:*") && line.contains(&old.port().to_string()), "{line}");
+}
+
+#[tokio::test]
 async fn one_stranded_lock_is_found_among_many_others() {
     const LOCKS: usize = 600;
     let fleet = Fleet::start(Kind::any(), 4).await;
