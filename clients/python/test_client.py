@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import contextvars
 import gc
+import inspect
 import itertools
 import logging
 import os
@@ -68,6 +69,9 @@ class Locks(unittest.IsolatedAsyncioTestCase):
             self.assertEqual(await anext(self.one.observe_async("py:task")), "me")
         await term.lost()
         await asyncio.wait_for(lead(), 10)
+
+    def test_the_signature_of_a_lock_can_be_inspected(self) -> None:
+        self.assertIs(inspect.signature(Lock).parameters["client"].annotation, Client)
 
     def test_leaving_a_lost_lock_raises(self) -> None:
         with self.assertRaises(Lost), self.one.lock("py:lost") as term:

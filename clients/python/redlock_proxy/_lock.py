@@ -9,13 +9,11 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
+lazy from . import Client
 from ._pairing import Pairing, pair, paired
 from ._request import Request
 from ._term import FencedTerm, Lost, Term
 from ._threads import DONE, Outcome
-
-if TYPE_CHECKING:
-    from . import Client
 
 
 @dataclass(eq=False)
