@@ -9,11 +9,13 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-lazy from . import Client
 from ._pairing import Pairing, pair, paired
 from ._request import Request
 from ._term import FencedTerm, Lost, Term
 from ._threads import DONE, Outcome
+
+if TYPE_CHECKING:
+    from . import Client
 
 
 @dataclass(eq=False)
@@ -90,7 +92,8 @@ class Lock:
 
     _term_type = Term
 
-    def __init__(self, client: Client, request: Request) -> None:
+    # Without the quotes, `inspect.signature` would fail on a name that only type checkers import.
+    def __init__(self, client: "Client", request: Request) -> None:  # noqa: UP037
         self._client = client
         self._request = request
         self._open: dict[Block, None] = {}
