@@ -61,7 +61,8 @@ async fn a_crowd_of_waiting_rmlocks_leaves_its_free_key_to_others() {
 #[tokio::test]
 async fn refused_rmlocks_stop_writing_to_their_free_key() {
     let mut sites = one_site().await;
-    sites.add_proxies(PROXY, 1, patiently).await;
+    // Over several links, the refusal may arrive before the free key's write is sent, which is then skipped.
+    sites.add_proxies(PROXY, 1, |options| patiently(options).set("links_per_primary", 1)).await;
     let proxy = &sites.proxies[0];
     let holder = Contender::holder(proxy, PLAIN, "held").await;
     let ask = async |third: &str| {
