@@ -285,6 +285,21 @@ impl Primaries {
         self.all.iter().filter(|primary| primary.shown_state() == PrimaryState::Up).count()
     }
 
+    /// Returns unused names, of which every link to every primary carries one.
+    pub fn names_for_all_links(&self) -> Vec<Resource> {
+        let mut names = Vec::new();
+        for primary in &self.all {
+            for inbox in primary.inboxes() {
+                let is_carried = |name: &Resource| std::ptr::eq(primary.inbox(name), &raw const **inbox);
+                if !names.iter().any(is_carried) {
+                    let mut unused = (0..u16::MAX).map(|n| Resource::reserved(format!("trial:{n}").as_bytes()));
+                    names.extend(unused.find(is_carried));
+                }
+            }
+        }
+        names
+    }
+
     /// Completes if the set turns out to be in other slots of the cluster. No primary is used then.
     pub async fn refusal(&self) -> OtherSlots {
         self.refusal.wait().await.clone()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use super::reads::IsEnough;
 use super::{ClientPresence, Coordinator, NoQuorum};
@@ -81,9 +82,9 @@ impl Coordinator {
         Ok(held.iter().map(|(number, _)| resource.permit(*number)).collect())
     }
 
-    /// Updates this proxy's view of the members, since every batch ends with a read of the marker.
-    pub async fn read_markers(&self) {
-        self.inspect_record(&Resource::reserved(b"trial"), |seen, _| seen.is_complete(), Voters::All).await;
+    /// Updates what the links that carry `names` know of the members, since every batch ends with a read of the marker.
+    pub async fn read_markers(&self, names: &[Resource]) {
+        join_all(names.iter().map(|name| self.inspect_record(name, |seen, _| seen.is_complete(), Voters::All))).await;
     }
 
     /// Returns whose replies operators are shown: in a grace period, no quorum would answer otherwise.

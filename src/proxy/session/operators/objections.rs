@@ -55,7 +55,8 @@ impl Objections {
         while let Some((_, message)) = inbox.recv().await {
             if message.starts_with(b"spare?") && objection(&primaries).is_some() {
                 // The last probe may predate a change that the asking proxy has just made.
-                let _ = timeout(OBJECTION_REFRESH, self.coordinator.read_markers()).await;
+                let _ =
+                    timeout(OBJECTION_REFRESH, self.coordinator.read_markers(&primaries.names_for_all_links())).await;
             }
             self.receive(&message, &primaries);
         }
