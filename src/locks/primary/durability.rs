@@ -34,7 +34,7 @@ impl Durability {
 
 async fn find_flaw(wire: &mut Wire, info: &[u8]) -> Result<Option<Flaw>, NoVoteReason> {
     if info_field(info, "dragonfly_version").is_some() {
-        return Ok(Some(Flaw::Unsynced("Dragonfly has no append-only file")));
+        return Ok(Some(Flaw::Unsynced("Dragonfly replies before a write is synced, even with --aof")));
     }
     match info_field(info, "aof_enabled") {
         Some("0") => return Ok(Some(Flaw::Unsynced("it needs appendonly yes and appendfsync always"))),

@@ -26,6 +26,9 @@ pub(super) fn persistence(info: &[u8], config: &Config<'_>, ignores_slots: bool)
     if eviction::policy(info).is_some() {
         return Err(if is_dragonfly { "start it without --cache_mode" } else { "set maxmemory-policy noeviction" });
     }
+    if is_dragonfly && is_set("aof_enabled") {
+        return Err("its log is not synced before a reply: start it without --aof, and with a fixed --dbfilename");
+    }
     if is_dragonfly {
         return dragonfly(config);
     }

@@ -2,6 +2,7 @@ use super::*;
 use crate::protocol::Answer;
 
 const DRAGONFLY: &str = "dragonfly_version:1 cache_mode:store";
+const LOGGING_DRAGONFLY: &str = "dragonfly_version:2 cache_mode:store aof_enabled:1";
 const REDIS: &str = "maxmemory:0 aof_enabled:0";
 const LOGGING: &str = "maxmemory:0 aof_enabled:1";
 
@@ -16,7 +17,7 @@ fn only_a_synced_log_or_a_snapshot_at_shutdown_allows_a_seal() {
     assert_eq!(judge(LOGGING, &["appendfsync", "always", "no-appendfsync-on-rewrite", "no"]), Ok(Persistence::Log));
     assert_eq!(judge(REDIS, &at_shutdown), Ok(Persistence::Snapshot));
     assert_eq!(judge(DRAGONFLY, &["dbfilename", "dump", "snapshot_cron", ""]), Ok(Persistence::Snapshot));
-    let table: [(&str, &[&str], &str); 12] = [
+    let table: [(&str, &[&str], &str); 13] = [
         (LOGGING, &["appendfsync", "everysec"], "appendfsync always"),
         (LOGGING, &["appendfsync", "always", "no-appendfsync-on-rewrite", "yes"], "rewrite no"),
         (LOGGING, &[], "allow INFO and CONFIG GET"),
@@ -29,6 +30,7 @@ fn only_a_synced_log_or_a_snapshot_at_shutdown_allows_a_seal() {
         (DRAGONFLY, &["dbfilename", "dump-{timestamp}", "snapshot_cron", ""], "--dbfilename"),
         (DRAGONFLY, &["dbfilename", "dump", "snapshot_cron", "* * * * *"], "--snapshot_cron"),
         (DRAGONFLY, &["dbfilename", "dump"], "CONFIG GET"),
+        (LOGGING_DRAGONFLY, &["dbfilename", "dump-{timestamp}", "snapshot_cron", ""], "without --aof"),
     ];
     for (info, settings, advice) in table {
         assert!(judge(info, settings).is_err_and(|why| why.contains(advice)), "{info}, {settings:?}");
