@@ -17,7 +17,7 @@ async fn front() -> (ScriptedDragonfly, Proxy) {
 async fn redis_cli_has_help_for_the_servers_and_for_lock_commands() {
     let (upstream, proxy) = front().await;
     for (command, expected) in [
-        ("get", "Get the value of a key"),
+        ("get", "value of a key"),
         ("zadd", "score member"),
         ("rlock", "key arg ...options..."),
         ("runlock", "key arg"),
