@@ -155,6 +155,10 @@ impl ByteClient {
     /// Closes the connection with RST instead of FIN.
     pub fn reset(self) {
         self.stream.set_zero_linger().expect("an open socket takes the option");
+
+        // A process that another test is starting may have a copy of the descriptor, which would delay the close.
+        // Only Linux resets a connection in this way.
+        let _ = rustix::net::connect_unspec(&self.stream);
     }
 
     /// Returns the local address, which the peer sees as its remote address.
