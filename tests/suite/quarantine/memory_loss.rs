@@ -135,7 +135,11 @@ async fn flush_is_seen_even_after_another_proxy_marked_again() {
     for &kind in Kind::all() {
         for quarantine in Quarantine::BOTH {
             let mut stage = Stage::set(kind, quarantine).await;
-            let blind = start(quarantine.options(stage.fleet.addresses()).set("probe_interval_ms", 60_000)).await;
+            let options = quarantine.options(stage.fleet.addresses()).set("probe_interval_ms", 60_000);
+            // A further link's handshake, or a link's first probe, could come after the flush.
+            let blind = start(options.set("links_per_primary", 1)).await;
+            blind.command(&["RINSPECT", &stage.key]).await;
+            crate::common::settled(&blind).await;
             stage.fleet[1].flushall().await;
             if quarantine == Quarantine::Auto {
                 let marked = async || stage.fleet[1].exists(MARKER).await;
