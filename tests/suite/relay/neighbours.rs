@@ -78,7 +78,8 @@ async fn client_over_the_unread_limit_is_closed() {
 /// both directions.
 #[tokio::test]
 async fn client_that_writes_everything_before_reading_is_served() {
-    let (upstream, proxy) = front(Kind::any()).await;
+    let upstream = Server::start(Kind::any(), ServerOptions::with_plain_pipelines(Kind::any())).await;
+    let proxy = Proxy::start(PROXY, sharing_before(&upstream.address()).await).await;
     upstream.command(&["SET", "large", &"x".repeat(30 * MEGABYTE)]).await;
     let (mut client, key) = (proxy.connect().await, "k".repeat(30_000));
     client.send_raw([pipeline(&[&["GET", "large"]]), pipeline(&[&["EXISTS", &key]]).repeat(1_000)].concat()).await;

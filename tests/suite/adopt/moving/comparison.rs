@@ -1,7 +1,7 @@
 //! Until the switch, generated commands on pending keys get the replies of one server, and leave the same data.
 
 use futures_util::future::join_all;
-use support::{Fleet, Kind, Random, Server, Value};
+use support::{Fleet, Kind, Random, Server, ServerOptions, Value};
 
 use super::{LEAVE, RELEASE, digest, relaying};
 use crate::common::{from_environment, start};
@@ -67,7 +67,7 @@ async fn data(server: &Server) -> Vec<Value> {
 async fn compare(kind: Kind, sharing: bool, version: &str) {
     let seed: u64 = from_environment("REDLOCK_SEED").unwrap_or(0);
     let random = &mut Random::stream(seed, sharing.into());
-    let fleet = Fleet::start(kind, 5).await;
+    let fleet = Fleet::start_with(kind, 5, ServerOptions::with_plain_pipelines(kind)).await;
     let options = relaying(&fleet).set("adopt_pending", "lock:*,*lock").set("limits.request_bytes", 16_384);
     let proxy = start(options.set("upstream_sharing", sharing)).await;
 

@@ -127,6 +127,12 @@ impl ServerOptions {
         Self::with_arguments(if kind == Kind::Dragonfly { "--dbfilename=dump" } else { "--shutdown-on-sigterm save" })
     }
 
+    /// Returns the options of a server that treats a client's pipeline as Redis does. Since 2.1, Dragonfly by default reorders
+    /// one that arrives in pieces, and stops reading it while a reply waits for the client.
+    pub fn with_plain_pipelines(kind: Kind) -> Self {
+        if kind == Kind::Dragonfly { Self::with_arguments("--enable_resp_io_loop_v2=false") } else { Self::default() }
+    }
+
     /// Returns the options of a Redis or Valkey server that syncs every write.
     pub fn syncing() -> Self {
         Self::with_arguments("--appendonly yes --appendfsync always")
