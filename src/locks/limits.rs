@@ -73,6 +73,10 @@ pub const TAKE_OVER_TIME: Duration = Duration::from_secs(2);
 pub const CHECKED_LOCKS: usize = 1_024;
 /// Number of round trips that the handshake with a slow primary may take.
 pub const HANDSHAKE_ROUND_TRIPS: u32 = 16;
+/// How often the timeout of a handshake doubles while handshakes with a primary time out.
+pub const HANDSHAKE_DOUBLINGS: u32 = 3;
+/// The first pause before the proxy checks again whether a killed connection has ended. It doubles each time.
+pub const KILL_POLL_FIRST: Duration = Duration::from_millis(1);
 
 /// Maximum initial backoff before an attempt to get a semaphore permit is retried because another attempt with the same
 /// `OWNER` is in flight.

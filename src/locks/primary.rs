@@ -27,7 +27,7 @@ use tokio::sync::{Notify, SetOnce};
 pub use self::discovery::cluster::search::OtherSlots;
 pub use self::discovery::locator::SlotOwner;
 pub use self::link::connection::{Connection, Leftovers};
-pub use self::link::handshake::StaleConnections;
+pub use self::link::stale::StaleConnections;
 pub use self::link::{Link, Peer};
 use self::members::Grace;
 pub use self::members::{

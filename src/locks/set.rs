@@ -360,6 +360,7 @@ fn settings(
         server_runs: Arc::clone(&server_runs),
         links: Arc::new(Links::new(config.links_per_primary)),
         members: members.cloned(),
+        surveys: Arc::default(),
         logged: Arc::default(),
         write_refusal: Arc::default(),
         durability: Arc::default(),

@@ -80,6 +80,10 @@ pub(crate) enum Canary {
     NoKill,
     /// After reconnecting to a primary, the proxy kills only its most recent previous connection.
     OnlyTheLastKilled,
+    /// The proxy takes a Dragonfly's connection for ended once `CLIENT KILL` no longer finds it.
+    KillTrusted,
+    /// The proxy relies on the order of a connection's commands on Dragonfly, without barriers.
+    NoBarriers,
     /// The proxy does not notice that a queued release and an earlier acquire are for the same lock,
     /// and may reorder them.
     ReleaseOvertakesAcquire,

@@ -16,7 +16,7 @@ use redlock_locks::primary::scripts::Script;
 use redlock_locks::protocol::Answer;
 use support::Random;
 
-use self::resp::{Command, bulk, error, ok};
+use self::resp::{Command, bulk, count, error, ok};
 use self::store::{CROSSSLOT, Store, spans_slots};
 use crate::canaries::Canary;
 use crate::schedule::{How, Ms};
@@ -148,6 +148,10 @@ impl Server {
                 self.scripts.insert(script.name());
                 bulk(script.digest())
             }
+            ([b"SCRIPT", b"EXISTS", digests @ ..], _) => {
+                let is_loaded = |digest| resp::script_of(digest).is_some_and(|it| self.scripts.contains(it.name()));
+                Answer::Array(digests.iter().map(|digest| count(is_loaded(digest).into())).collect())
+            }
             ([b"SCRIPT", b"FLUSH"], _) => {
                 self.scripts.clear();
                 ok()
@@ -264,7 +268,7 @@ impl Server {
         if self.master.is_some() { "slave" } else { "master" }
     }
 
-    fn is_dragonfly(&self) -> bool {
+    pub(crate) fn is_dragonfly(&self) -> bool {
         matches!(self.product, Product::Dragonfly(_))
     }
 

@@ -8,6 +8,7 @@ mod machine;
 mod monitors;
 mod network;
 mod operator;
+mod overtaking;
 mod proxy;
 mod routine;
 mod serving;

@@ -211,7 +211,9 @@ async fn inspecting_a_free_lock_takes_few_commands() {
             }
             // Six reads in five batches, each of which ends with three more commands. One more allows for the probes.
             let each = (rig.fleet[0].commands_processed().await - before) / TIMES;
-            assert!(each <= 6 + 5 * 3 + 1, "{kind}: {each} commands for {command:?}");
+            // Dragonfly also gets two barriers in each batch, and one between the record's value and its ttl.
+            let barriers = if kind == Kind::Dragonfly { 5 * 2 + 1 } else { 0 };
+            assert!(each <= 6 + 5 * 3 + barriers + 1, "{kind}: {each} commands for {command:?}");
         }
     }
 }

@@ -320,7 +320,8 @@ async fn every_script_requests_atomic_execution() {
     assert!(proxy.command(&["REXTEND", "flags", "token", LONGEST_TTL]).await.is_null());
     crate::common::settled(&proxy).await;
     for node in &nodes {
-        let loaded = node.commands_named("SCRIPT").into_iter().map(|command| command.argument(2));
+        let loads = node.commands_named("SCRIPT").into_iter().filter(|command| command.argument(1) == "LOAD");
+        let loaded = loads.map(|command| command.argument(2));
         let run = node.commands_named("EVAL").into_iter().map(|command| command.argument(1));
         let (loaded, run): (Vec<String>, Vec<String>) = (loaded.collect(), run.collect());
         assert!(loaded.iter().any(|text| text.contains("zadd")), "the scripts loaded during the handshake: {loaded:?}");
@@ -345,6 +346,37 @@ async fn first_requests_wait_for_every_link_to_a_threaded_server() {
     for number in 0..16 {
         granted(&client.call(&["RLOCK", &format!("job{number}"), LONGEST_TTL]).await);
     }
+}
+
+#[tokio::test]
+async fn links_share_a_survey_and_load_only_missing_scripts() {
+    for &kind in Kind::all() {
+        let server = Server::start(kind, support::ServerOptions::default()).await;
+        let mut proxies = Vec::new();
+        let mut calls = Vec::new();
+        for count in 1..=2 {
+            proxies.push(start(patient([server.address()]).set("links_per_primary", 4)).await);
+            // Each link has finished its handshake once it has answered for a lock.
+            for number in 0..32 {
+                granted(&proxies[count - 1].command(&["RLOCK", &format!("job{count}:{number}"), LONGEST_TTL]).await);
+            }
+            calls.push(server.calls_of(["script|exists", "script|load"]).await);
+        }
+
+        // Dragonfly has one count for both.
+        let [[surveys, loads], [later_surveys, later_loads]] = calls[..] else { unreachable!("two proxies") };
+        assert!(loads > 1, "{kind}");
+        assert_eq!(later_surveys - surveys, 1, "{kind}");
+        assert_eq!(later_loads - loads, u64::from(kind == Kind::Dragonfly), "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn a_handshake_that_times_out_gets_more_time() {
+    let node = scripted();
+    node.on("DELEX", Action::delay(Duration::from_millis(500)));
+    let proxy = start(patient([node.address()]).set("connect_timeout_ms", 200)).await;
+    granted(&proxy.command(&["RLOCK", "job", LONGEST_TTL]).await);
 }
 
 #[tokio::test]

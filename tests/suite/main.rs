@@ -62,6 +62,7 @@ mod session;
 mod shared;
 mod shutdown;
 mod slow_primaries;
+mod split_batches;
 mod tls;
 mod traps;
 mod trust_disk;

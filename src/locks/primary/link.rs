@@ -2,15 +2,16 @@
 //!
 //! Operations queued since the last wake-up are written together as a batch, and their replies are processed in the
 //! same order. So on one primary, operations on a key take effect in the order in which they were submitted. Each batch
-//! ends with queries for the primary's clock and marker, whose replies show whether the batch's votes count.
+//! ends with queries for the primary's clock and marker, whose replies show whether the batch's votes count. On Dragonfly,
+//! both orders need [barriers](barrier).
 //!
 //! An operation has one of three outcomes. *Answered*: the server reported the result. *Silent*: it was written, but no
 //! usable reply arrived in time; it may have been executed, and it keeps its slot in the reply order. *Unsent*: it was
 //! never written, because there is no connection, the queue is full, or its round no longer needs it.
 //!
 //! A slow server keeps its connection, because reconnecting would lose the ordering. The connection is replaced only
-//! when it breaks, or stays silent while a new one is answered. The new connection kills the previous
-//! one on the server, sends the releases that are still pending, and only then takes new work.
+//! when it breaks, or stays silent while a new one is answered. The new connection [ends the previous
+//! one](stale) on the server, sends the releases that are still pending, and only then takes new work.
 //!
 //! The logic does no I/O: [`Link`] is the state that outlives connections, and
 //! [`Connection`](connection::Connection) is the state machine of one. `driver` runs both on tokio.
@@ -28,10 +29,10 @@
 //! A link that has waited 25 ms for a reply, with a backlog of 2,048 operations, *sheds* the unsent ones whose rounds
 //! the other primaries have decided. Repairs and pending releases make up for them.
 //!
-//! A new connection repeats `CLIENT KILL` until the server reports that no previous one exists, because on Dragonfly a
-//! batch keeps running after the first kill. A server that has had a replica confirms its role in every batch, unless
-//! it is in a cluster. After a demotion it can have older data under the same marker.
+//! A server that has had a replica confirms its role in every batch, unless it is in a cluster. After a demotion it can
+//! have older data under the same marker.
 
+pub(crate) mod barrier;
 pub(crate) mod connection;
 pub(crate) mod control;
 pub(crate) mod driver;
@@ -41,6 +42,8 @@ pub(crate) mod inbox;
 pub(crate) mod pipeline;
 mod script_hang;
 pub(crate) mod shard;
+pub(crate) mod stale;
+mod surveys;
 pub(crate) mod window;
 pub(crate) mod wire;
 
@@ -53,6 +56,7 @@ use tokio::sync::watch;
 use self::control::Dialect;
 use self::handshake::{RoleQuery, ServerRuns};
 use self::inbox::Inbox;
+use self::surveys::Surveys;
 use super::discovery::locator::Locator;
 use super::durability::Durability;
 use super::members::Evictions;
@@ -185,6 +189,7 @@ pub(crate) struct Settings {
     /// The membership state, which decides whether a primary may vote. `None` if primaries are trusted never to lose
     /// data.
     pub(crate) members: Option<Arc<SharedMembers>>,
+    pub(crate) surveys: Arc<Surveys>,
     pub(crate) logged: Arc<Logged>,
     pub(crate) write_refusal: Arc<WriteRefusal>,
     pub(crate) durability: Arc<Durability>,

@@ -47,10 +47,10 @@ pub(crate) struct OwnKeys {
     pub(crate) step_report: Bytes,
     pub(crate) grace: Bytes,
     pub(crate) trial: Bytes,
-    /// The encoded commands that end every batch: `TIME`, and reads of the crash vector and the marker.
-    pub(crate) tail: Bytes,
-    /// The commands that follow those when the membership record must be read too.
-    pub(crate) members_tail: Bytes,
+    /// The encoded `TIME` and read of the crash vector, which follow the operations of every batch.
+    pub(crate) read_clock_and_vector: Bytes,
+    /// The encoded read that follows those.
+    pub(crate) read_marker: Bytes,
     /// Whether the server refuses a command that names several of the proxy's own keys. A Redis Cluster of one shard
     /// does so, because those keys are in different hash slots.
     is_cross_slot: AtomicBool,
@@ -62,22 +62,19 @@ impl OwnKeys {
         let prefix: Bytes = [slot.map_or_default(slot::hash_tag).as_bytes(), key_prefix].concat().into();
         let full = |name: &[u8]| Bytes::from([&prefix, name].concat());
         let [marker, members, incarnations, trial] = [MARKER_KEY, MEMBERS_KEY, INCARNATIONS_KEY, TRIAL_KEY].map(full);
-        let tail = |reads: &[&[&[u8]]]| {
-            let mut tail = BytesMut::new();
-            // A keyless command is a barrier: the reads run after everything before it, even on a server that handles
-            // different keys in parallel.
-            encode_request(&[b"TIME"], &mut tail);
+        let encoded = |reads: &[&[&[u8]]]| {
+            let mut encoded = BytesMut::new();
             for read in reads {
-                encode_request(read, &mut tail);
+                encode_request(read, &mut encoded);
             }
-            tail.freeze()
+            encoded.freeze()
         };
         // While a slot migrates, its master refuses every command that names an absent key.
         let vector: &[&[u8]] =
             if slot.is_some() { &[b"MGET", &incarnations, &trial] } else { &[b"GET", &incarnations] };
         Self {
-            tail: tail(&[vector, &[b"GET", &marker]]),
-            members_tail: tail(&[&[b"GET", &members]]),
+            read_clock_and_vector: encoded(&[&[b"TIME"], vector]),
+            read_marker: encoded(&[&[b"GET", &marker]]),
             seal: full(SEAL_KEY),
             step: full(STEP_KEY),
             step_report: full(STEP_REPORT_KEY),

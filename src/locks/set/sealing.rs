@@ -22,6 +22,7 @@ use crate::limits::{RECONNECT_FIRST, REFILL_REPLY_BYTES, SEAL_INTERVAL_MAX, SEAL
 use crate::primary::discovery::locator::locked;
 use crate::primary::durability::Config;
 use crate::primary::link::Settings;
+use crate::primary::link::barrier::BARRIER;
 use crate::primary::link::handshake::{run_of, unix_micros};
 use crate::primary::link::wire::{Wire, accepted};
 use crate::primary::members::{DiskReading, Persistence, Seal, SealState, SealStep};
@@ -169,17 +170,19 @@ impl Sealer {
     async fn read(&self) -> Result<Option<DiskReading>, NoVoteReason> {
         let Settings { node, keys, .. } = &self.settings;
         let mut commands = BytesMut::new();
-        for command in [&[b"GET", &keys.marker[..]][..], &[b"TIME"], &[b"GET", &keys.seal], &[b"INFO", b"all"]] {
-            encode_request(command, &mut commands);
+        let reads: [&[&[u8]]; _] =
+            [&[b"GET", &keys.marker], BARRIER, &[b"TIME"], &[b"GET", &keys.seal], BARRIER, &[b"INFO", b"all"]];
+        for read in reads {
+            encode_request(read, &mut commands);
         }
         for pattern in settings::PATTERNS {
             encode_request(&[b"CONFIG", b"GET", pattern], &mut commands);
         }
         let asked = self.clock.now();
-        let mut answers = self.exchange(commands, 4 + settings::PATTERNS.len(), self.timeout()).await?;
-        let config = answers.split_off(4);
+        let mut answers = self.exchange(commands, reads.len() + settings::PATTERNS.len(), self.timeout()).await?;
+        let config = answers.split_off(reads.len());
         let answers = answers.into_iter().map(accepted).collect::<Result<Vec<_>, _>>()?;
-        let [marker, time, seal, Answer::Bulk(info)] = &answers[..] else { return Err(unexpected()) };
+        let [marker, _, time, seal, _, Answer::Bulk(info)] = &answers[..] else { return Err(unexpected()) };
         let run = run_of(&InfoDict::new(&String::from_utf8_lossy(info)))?;
         let marker = if let Answer::Bulk(marker) = marker { Marker::parse(marker) } else { None };
         let Some(marker) = marker.filter(|marker| crate::primary::members::process_of(&marker.run) == run) else {

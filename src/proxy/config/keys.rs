@@ -315,7 +315,7 @@ keys! {
         "A primary that has answered nothing for this long counts as down. Must be greater than node_timeout_ms; from 1000 on, the default is twice that.";
     CONNECT_TIMEOUT_MS: Integer = "connect_timeout_ms", "milliseconds",
         Integer::within(limits::CONNECT_TIMEOUT_MS, limits::CONNECT_TIMEOUT_MS_DEFAULT),
-        "Timeout for connecting to a primary. After a timeout, the next attempt also allows for the measured latency.";
+        "Timeout for connecting to a primary. After a timeout, it doubles up to three times, and allows for the measured latency.";
     PROBE_INTERVAL_MS: Integer = "probe_interval_ms", "milliseconds",
         Integer::within(limits::PROBE_INTERVAL_MS, limits::PROBE_INTERVAL_MS_DEFAULT),
         "Interval between health checks of each primary.";

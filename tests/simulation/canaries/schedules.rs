@@ -15,7 +15,7 @@ use crate::schedule::Event::{
 };
 use crate::schedule::How::{Clean, Crash, Wipe};
 use crate::schedule::{Discovery, EVER, Ms, Old, Schedule};
-use crate::server::{Disk, Eviction};
+use crate::server::{Disk, Eviction, Product};
 use crate::world::{World, run};
 
 const OWNER: Client = Client { owner: Some(1), ..HOLDER };
@@ -105,6 +105,32 @@ fn all_previous_connections_are_killed() {
     let stale = short([(0, Hold(P0, C, 3_000)), (0, Run(holding(50, ONCE))), (10, Reset(P0, C))]);
     Canary::NoKill.breaks(Cleanup, &stale);
     Canary::OnlyTheLastKilled.breaks(Cleanup, &stale.and([(10, Before("CLIENT", C, 0, vec![Reset(P0, C)]))]));
+}
+
+#[test]
+fn a_killed_connection_is_waited_for() {
+    let stale = short([(0, Before("SET", C, 3_000, Vec::new())), (0, Run(holding(50, ONCE))), (10, Reset(P0, C))]);
+    Canary::KillTrusted.breaks(Cleanup, &on_dragonfly(stale));
+}
+
+#[test]
+fn the_marker_is_read_after_its_batch_on_dragonfly() {
+    let flush = |member| (100, Before("SET", member, 10, vec![Call(member, FLUSH)]));
+    let rival = (100, Run(Client { proxy: 1, ..ONCE }));
+    Canary::NoBarriers.breaks(Exclusion, &on_dragonfly(short([(0, Run(HOLDER)), flush(A), flush(B), rival])));
+}
+
+/// The other lock's batch fills the socket, so the acquire and its release share the next one.
+#[test]
+fn a_release_follows_its_acquire_on_dragonfly() {
+    let other = Client { lock: 1, kind: Kind::Shared, ..HOLDER };
+    let clogged = short([(0, Clog(P0, C, 30)), (0, Run(other)), (1, Run(holding(0, ONCE)))]);
+    let late = [(0, Before("SET", C, 10, Vec::new()))];
+    Canary::NoBarriers.breaks(Cleanup, &on_dragonfly(clogged.and(late)));
+}
+
+fn on_dragonfly(schedule: Schedule) -> Schedule {
+    schedule.with(|it| it.products.fill(Product::Dragonfly(1)))
 }
 
 #[test]

@@ -36,6 +36,7 @@ impl Canary {
         let adopted = |value: &[u8]| AdoptedRecord::parse(&Bytes::copy_from_slice(value));
         match (self, &command.words[..]) {
             (Self::NoticesLost, [b"PUBLISH", ..]) | (Self::NoKill, [b"CLIENT", b"KILL", ..]) => Some(count(0)),
+            (Self::KillTrusted, [b"CLIENT", b"LIST", ..]) => Some(bulk("")),
             (Self::OnlyTheLastKilled, [b"CLIENT", b"KILL", _, stale]) => {
                 let mut between = world.network.connections[number::<usize>(stale) + 1..id].iter();
                 between.any(|it| it.address == Some(address) && !it.name.is_empty()).then(|| count(0))

@@ -19,7 +19,7 @@ impl<'a> Command<'a> {
     pub(crate) fn of(words: Vec<&'a [u8]>) -> Self {
         let script = match words[..] {
             [b"EVAL", source, ..] => script_in(source),
-            [b"EVALSHA", digest, ..] => BY_DIGEST.get(digest).copied(),
+            [b"EVALSHA", digest, ..] => script_of(digest),
             _ => None,
         };
         Self { words, script }
@@ -53,6 +53,10 @@ impl<'a> Command<'a> {
 
 static BY_DIGEST: LazyLock<BTreeMap<&[u8], &Script>> =
     LazyLock::new(|| scripts::ALL.iter().map(|script| (script.digest().as_bytes(), *script)).collect());
+
+pub(crate) fn script_of(digest: &[u8]) -> Option<&'static Script> {
+    BY_DIGEST.get(digest).copied()
+}
 
 /// For a cluster of one shard, the proxy puts a preamble before the script.
 pub(crate) fn script_in(source: &[u8]) -> Option<&'static Script> {

@@ -62,6 +62,10 @@ pub(crate) struct Connection {
     pub(super) channels: Vec<Bytes>,
     /// What the server has received, and not yet run.
     pub(super) input: BytesMut,
+    /// The replies to the commands that have overtaken the first one in `input`.
+    pub(super) early_replies: BytesMut,
+    /// Until when a Dragonfly is busy with a command that it has read. A kill does not stop that.
+    pub(super) busy_until: Ms,
     /// When the server drops it.
     pub(super) served_until: Ms,
     pipes: [Pipe; 2],

@@ -1,6 +1,6 @@
 //! Runs the requests that reach a host, and answers those about connections: `CLIENT` and pub/sub.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use redlock_locks::protocol::Answer;
 
 use super::network::{Connection, Direction, FIRST_PORT};
@@ -23,14 +23,21 @@ impl World {
     pub(super) fn serve(&mut self, id: usize, data: &[u8]) {
         let (mut input, mut output) = (std::mem::take(&mut self.network.connections[id].input), BytesMut::new());
         input.extend_from_slice(data);
-        while let Some((command, length)) = resp::decode(&input) {
-            if let Some(delay) = self.spring_trap(id, &command) {
-                self.hold_input(id, input.split().freeze(), self.now + delay);
+        while let Some((_, length)) = resp::decode(&input) {
+            let request = input.split_to(length);
+            let (command, _) = resp::decode(&request).expect("it is complete");
+            let delay = self.spring_trap(id, &command);
+            if self.is_overtaken(id, &command, delay.is_some()) {
+                self.overtake(id, &mut input);
+            }
+
+            if let Some(delay) = delay {
+                self.network.connections[id].busy_until = if self.is_parallel(id) { self.now + delay } else { 0 };
+                self.hold_input(id, [request, input.split()].concat().into(), self.now + delay);
                 break;
             }
-            let faked = self.setup.canary.and_then(|canary| canary.at_server(self, id, &command));
-            resp::encode(&faked.unwrap_or_else(|| self.answer(id, &command)), &mut output);
-            input.advance(length);
+            self.run_command(id, &command, &mut output);
+            output.extend_from_slice(&std::mem::take(&mut self.network.connections[id].early_replies));
         }
         // An empty buffer would keep the memory of its largest request.
         self.network.connections[id].input = BytesMut::from(&input[..]);
@@ -40,7 +47,17 @@ impl World {
         }
     }
 
+    pub(super) fn run_command(&mut self, id: usize, command: &Command<'_>, output: &mut BytesMut) {
+        let faked = self.setup.canary.and_then(|canary| canary.at_server(self, id, command));
+        resp::encode(&faked.unwrap_or_else(|| self.answer(id, command)), output);
+    }
+
     fn spring_trap(&mut self, id: usize, command: &Command<'_>) -> Option<Ms> {
+        // A trap for `CLIENT` aims at a handshake, not at the far more frequent barriers.
+        if matches!(command.words[..], [b"CLIENT", b"ID"]) {
+            return None;
+        }
+
         let Connection { proxy, server, .. } = self.network.connections[id];
         let is_trial = || command.keys().first().is_some_and(|key| key.ends_with(b":trial"));
         let is_for_it = |trap: &Trap| trap.servers.has(server) && trap.command == command.name() && !is_trial();
@@ -115,26 +132,38 @@ impl World {
     }
 
     fn answer_client(&mut self, id: usize, words: &[&[u8]]) -> Answer {
-        let clients = self.clients_of(Hosts::one(self.network.connections[id].server));
+        let mut clients = self.clients_of(Hosts::one(self.network.connections[id].server));
         match *words {
             [b"ID"] => count(id),
             [b"SETNAME", name] => {
                 self.network.connections[id].name = name.escape_ascii().to_string();
                 ok()
             }
-            [b"LIST"] => {
+            [b"LIST", ref filter @ ..] => {
+                clients.retain(|id| filter.get(1).is_none_or(|wanted| *id == number::<usize>(wanted)));
                 let line = |id: usize| format!("id={id} name={}\n", self.network.connections[id].name);
                 bulk(clients.into_iter().map(line).collect::<String>())
             }
-            [b"KILL", b"ID", other] if clients.contains(&number(other)) => {
-                // For a moment, Dragonfly still runs what it has read from a killed connection.
-                let lingers = self.random.between(0, self.setup.jitter);
-                self.close(number(other), self.now + lingers);
-                count(1)
-            }
+            [b"KILL", b"ID", other] if clients.contains(&number(other)) => count(self.kill_client(number(other))),
             [b"KILL", b"ID", _] => count(0),
             _ => error("ERR unknown subcommand"),
         }
+    }
+
+    /// Returns the number of connections that it reports as killed.
+    fn kill_client(&mut self, id: usize) -> usize {
+        let Connection { served_until, busy_until, .. } = self.network.connections[id];
+        if served_until != Ms::MAX {
+            return 0;
+        }
+
+        // Dragonfly still runs what it has read.
+        let mut ends = self.now;
+        if self.is_parallel(id) {
+            ends = (self.now + self.random.between(0, self.setup.jitter)).max(busy_until + 1);
+        }
+        self.close(id, ends);
+        1
     }
 
     pub(super) fn clients_of(&self, servers: Hosts) -> Vec<usize> {

@@ -67,7 +67,7 @@ pub use process::{Footprint, lives, on_path};
 pub use programs::{assert_no_panic, redis_cli, run_program, write_script};
 pub use proxy::{Proxy, ProxyOptions};
 pub use random::Random;
-pub use relay::{Direction, Fault, Relay};
+pub use relay::{Cuts, Direction, Fault, Relay};
 pub use resp::Value;
 pub use scripted::{Action, ScriptedDragonfly, ScriptedNode};
 pub use servers::{

@@ -6,8 +6,7 @@
 //! server can achieve.
 //!
 //! The relay works on bytes, not packets, so discarded data has already been acknowledged to the sender. Packet loss
-//! that lasts until TCP times out is a different fault. The relay does not parse RESP, so it can cut a reply in the
-//! middle.
+//! that lasts until TCP times out is a different fault. The relay can cut a command or a reply in the middle.
 //!
 //! It runs on its own thread (`background`) and on the real clock. Its methods take effect before they return. Random
 //! values derive from the seed, the connection ID and the direction, so a run is reproducible up to the timing of the
@@ -28,8 +27,10 @@ use crate::waiting::{TIMEOUT, eventually};
 
 mod links;
 mod pump;
+mod split;
 use links::{Link, Shared, Signals};
 use pump::{End, Pump};
+pub use split::Cuts;
 
 type PortListener = Listener<tokio::net::TcpListener>;
 
@@ -72,6 +73,13 @@ pub enum Fault {
         /// Number of bytes that the relay forwards at a time; at least 1.
         bytes: usize,
         /// The pause between two chunks of data that the relay forwards.
+        pause: Duration,
+    },
+    /// The relay forwards each chunk of commands in pieces, as TCP may.
+    Split {
+        /// Where the pieces end.
+        cuts: Cuts,
+        /// The pause between two pieces of a chunk.
         pause: Duration,
     },
     /// The relay forwards `after` more bytes on each connection, then closes both of its sides.

@@ -20,11 +20,10 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use super::groups::{Groups, write_alone};
-use super::handshake::{
-    RoleQuery, StaleConnections, is_primary, lists_replicas, other_role, step_report, stored_step, unix_micros,
-};
+use super::handshake::{RoleQuery, is_primary, lists_replicas, other_role, step_report, stored_step, unix_micros};
 use super::inbox::Backlog;
 use super::pipeline::{Event, Pipeline, Queued, earlier};
+use super::stale::StaleConnections;
 use super::window::{Answered, Window};
 use super::{Link, Peer, Settings};
 use crate::clock;
@@ -153,6 +152,7 @@ impl Connection {
         let was_idle = self.pipeline.is_empty();
         for queued in std::mem::take(&mut self.resend) {
             self.encode(queued, ScriptCall::Source, output);
+            self.pipeline.barrier(output);
         }
         // Timers stand still while the machine is suspended, but no vote may precede the read of a stored clock step.
         let moment = self.link.inbox.clock.now();
@@ -169,6 +169,7 @@ impl Connection {
             encode_request(&[b"SET", &self.link.settings.keys.trial, b"0", b"XX"], output);
             self.pipeline.push_trial();
             self.probe_other_proxies(output);
+            self.pipeline.barrier(output);
         }
         let has_operations = self.backlog.len() > 0 || self.link.inbox.has_work();
         let may_continue = has_operations && self.encode_operations(now, output);
@@ -193,8 +194,10 @@ impl Connection {
         if members.read(|known| known.may_have_missed_step(*node, self.link.inbox.clock.now())) {
             encode_request(&[b"GET", &keys.step], output);
             encode_request(&[b"GET", &keys.step_report], output);
-            encode_request(&[b"PTTL", &keys.step], output);
             self.pipeline.push_stored_step();
+            self.pipeline.barrier(output);
+            encode_request(&[b"PTTL", &keys.step], output);
+            self.pipeline.push_read();
         }
         encode_request(&[b"GET", &keys.step_report], output);
         self.pipeline.push_step_report();
@@ -458,6 +461,8 @@ impl Connection {
         if !self.pipeline.has_open_batch() {
             return;
         }
+
+        self.pipeline.barrier(output);
         if let Some(query) = self.role_check {
             encode_request(query.words(), output);
             self.pipeline.push_role();
@@ -473,13 +478,19 @@ impl Connection {
                 }
                 self.pipeline.push_infos(reads.len());
             }
-            output.extend_from_slice(&keys.tail);
+
+            output.extend_from_slice(&keys.read_clock_and_vector);
             self.pipeline.push_clock(asked);
-            self.pipeline.push_marker();
+            self.pipeline.push_read();
+            self.pipeline.barrier(output);
+            output.extend_from_slice(&keys.read_marker);
+            self.pipeline.push_read();
+
             // A marker or record that was just written is read back in the same batch.
             if std::mem::take(&mut self.has_marked) || members.read(|known| known.must_read_record(*node)) {
-                output.extend_from_slice(&keys.members_tail);
-                self.pipeline.push_members();
+                self.pipeline.barrier(output);
+                encode_request(&[b"GET", &keys.members], output);
+                self.pipeline.push_read();
             }
         } else if probes {
             encode_request(&[b"TIME"], output);

@@ -1,20 +1,21 @@
 //! The control plane of a primary: detects the server's capabilities and loads the scripts, using the `redis` crate.
 //!
-//! It opens a separate, short-lived connection each time a link connects, so it never delays a lock operation. All
+//! It opens a separate, short-lived connection when links connect, so it never delays a lock operation. All
 //! timeouts are set where that connection is made.
 //!
 //! # Differences between servers
 //!
 //! - `SET … NX GET` needs Redis 7.0, Valkey or Dragonfly. Otherwise a `GET` follows the `SET`.
 //! - A release uses `DELEX` from Redis 8.4 and Dragonfly 1.37, `DELIFEQ` from Valkey 9.0, and otherwise a script.
-//! - Dragonfly has no `run_id`, so `master_replid` identifies its process. It evicts keys with `cache_mode`.
-//! - Dragonfly runs a connection's commands in parallel, except for those on the same key.
+//! - Before 2.2, Dragonfly has no `run_id`, so `master_replid` identifies its process. It evicts keys with `cache_mode`.
+//! - Dragonfly runs a connection's commands in parallel, unless a [barrier](super::barrier) separates them.
 //! - Dragonfly's `default_lua_flags` can make scripts non-atomic, so each script sets its own flags.
 //! - Dragonfly expires keys up to 0.7 ms early, which the validity's margin of 2 ms covers.
 //! - A full Redis or Valkey refuses writes, except in a script that has already written. So the script that extends a
 //!   shared lock first removes expired readers. A full Dragonfly refuses each `SET` and `ZADD`, so it cannot extend a
 //!   shared or adopted lock.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
@@ -44,8 +45,8 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Finds out a primary's identity and capabilities, and loads the lock scripts into it. Takes one pipelined round
-    /// trip, even if some of the commands fail.
+    /// Finds out a primary's identity and capabilities, and loads the lock scripts that it lacks. Takes one pipelined
+    /// round trip, even if some of the commands fail, and a second one to load scripts.
     pub(crate) async fn take(settings: &Settings) -> Result<Self, NoVoteReason> {
         let limit = settings.connect_timeout;
         let location = settings.locator.locate().await;
@@ -62,20 +63,17 @@ impl Survey {
         commands.cmd("DELEX").arg(trial).arg("IFEQ").arg("0");
         commands.cmd("DELIFEQ").arg(trial).arg("0");
         handshake::ask(&mut commands, trial, &settings.keys.prefix);
-        for script in scripts() {
-            // If the server rejects or later loses a script, the link sends its source with the call.
-            commands.cmd("SCRIPT").arg("LOAD").arg(script.source());
-        }
+        let sources: BTreeMap<_, _> = scripts().map(|script| (script.digest(), script.source())).collect();
+        commands.cmd("SCRIPT").arg("EXISTS").arg(sources.keys().collect::<Vec<_>>());
         let answers: Vec<RedisResult<Value>> =
             commands.ignore_errors().query_async(&mut connection).await.map_err(failure)?;
-        let [info, set, delex, delifeq, others @ ..] = answers.as_slice() else {
+        let [info, set, delex, delifeq, rights @ .., stored] = answers.as_slice() else {
             return Err(NoVoteReason::Other("fewer replies than commands".into()));
         };
         let info = info.as_ref().map_err(|error| reason_for("INFO", error)).and_then(|info| {
             InfoDict::from_redis_value_ref(info)
                 .map_err(|error| NoVoteReason::Other(sanitized_text(error.to_string().as_bytes()).into()))
         })?;
-        let rights = others.get(..handshake::PERMISSION_CHECKS).unwrap_or_default();
         for (consequence, reason) in handshake::check(rights)? {
             if settings.logged.is_new_finding(format!("{consequence}: {reason}")) {
                 tracing::warn!(target: LOG_TARGET, primary = %settings.locator, %reason, "{consequence}");
@@ -106,10 +104,35 @@ impl Survey {
         };
         let has_shard_channels_only =
             rights.iter().any(|reply| reply.as_ref().is_err_and(|error| needs_shard_channel(text(error).as_bytes())));
-        let dialect = Dialect { acquire: acquire_form(set)?, delete, read_form, scripts, has_shard_channels_only };
+        let is_parallel = info.contains_key(&"dragonfly_version");
+        let acquire = acquire_form(set)?;
+        let dialect = Dialect { acquire, delete, read_form, scripts, has_shard_channels_only, is_parallel };
         let uptime = Duration::from_secs(info.get("uptime_in_seconds").unwrap_or(0));
+
+        load_missing(sources.into_values(), stored, &mut connection).await.map_err(failure)?;
         Ok(Self { run: run_of(&info)?, dialect, server: server(&info), threads, uptime })
     }
+}
+
+/// Loads those of the `sources` that `stored`, the reply to `SCRIPT EXISTS`, shows as missing. Dragonfly waits for all its
+/// threads at every load, even of a script that it has.
+///
+/// If the server refuses these commands, or later loses a script, the link sends the source with the call.
+async fn load_missing(
+    sources: impl Iterator<Item = &str>,
+    stored: &RedisResult<Value>,
+    connection: &mut MultiplexedConnection,
+) -> RedisResult<()> {
+    let Ok(Value::Array(stored)) = stored else { return Ok(()) };
+
+    let mut loads = redis::pipe();
+    for (source, _) in sources.zip(stored).filter(|(_, is_stored)| **is_stored == Value::Int(0)) {
+        loads.cmd("SCRIPT").arg("LOAD").arg(source);
+    }
+    if loads.is_empty() {
+        return Ok(());
+    }
+    loads.ignore_errors().query_async::<Vec<RedisResult<Value>>>(connection).await.map(drop)
 }
 
 /// Fails if the server's cluster has several shards. Only a cluster of one shard stores every key on one master, and so
@@ -236,6 +259,9 @@ pub(crate) struct Dialect {
     pub(crate) read_form: ReadForm,
     pub(crate) scripts: ScriptForm,
     pub(crate) has_shard_channels_only: bool,
+    /// Whether the server keeps the order of a connection's commands only across a [barrier](super::barrier), and goes on
+    /// running them [after a kill](super::stale).
+    pub(crate) is_parallel: bool,
 }
 
 /// How to set a lock record if it is absent, and read its holder otherwise.

@@ -20,11 +20,13 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::Connection;
-use super::handshake::{StaleConnections, admit};
+use super::handshake::admit;
+use super::stale::StaleConnections;
+use super::surveys::SurveyNumber;
 use super::wire::Wire;
 use super::{Link, Peer, RECONNECT_BACKOFF, Settings, script_hang};
 use crate::backoff::Backoff;
-use crate::limits::{BATCHES_PER_YIELD, HANDSHAKE_ROUND_TRIPS, RECONNECT_FIRST, RECONNECT_MAX};
+use crate::limits::{BATCHES_PER_YIELD, HANDSHAKE_DOUBLINGS, HANDSHAKE_ROUND_TRIPS, RECONNECT_FIRST, RECONNECT_MAX};
 use crate::lock::SafetyBounds;
 use crate::primary::NoVoteReason;
 
@@ -36,13 +38,16 @@ pub(crate) struct Driver {
     link: Arc<Link>,
     stale: StaleConnections,
     has_connected: bool,
-    /// Whether the last handshake timed out, so that the next one allows for the measured round trip.
-    is_slow: bool,
+    /// The latest survey when the previous connection or attempt ended. The server may have changed since.
+    outdated_survey: SurveyNumber,
+    /// The number of consecutive handshakes that have timed out.
+    timeouts: u32,
 }
 
 impl Driver {
     pub(crate) fn new(link: Arc<Link>) -> Self {
-        Self { link, stale: StaleConnections::default(), has_connected: false, is_slow: false }
+        let outdated_survey = SurveyNumber::default();
+        Self { link, stale: StaleConnections::default(), has_connected: false, outdated_survey, timeouts: 0 }
     }
 
     /// Keeps one connection to a primary open, reconnecting forever. `index` numbers it among that primary's
@@ -56,6 +61,7 @@ impl Driver {
             let location = self.link.settings.locator.current();
             // A panic in one link must not take down the other links on the same task.
             let ended = AssertUnwindSafe(self.connect_and_serve(&mut backoff)).catch_unwind().await;
+            self.outdated_survey = self.link.settings.surveys.latest_number();
             let delay = backoff.next_with_equal_jitter(self.link.settings.entropy.jitter());
             let wait = match ended.unwrap_or_else(|_| self.disconnect_after_panic()) {
                 // The server is reachable but may not vote: check it again at the normal probe interval.
@@ -72,15 +78,13 @@ impl Driver {
     /// Opens one connection and serves it until it is lost. Returns the reason for the loss or the failure to connect.
     async fn connect_and_serve(&mut self, backoff: &mut Backoff) -> NoVoteReason {
         let Link { settings, inbox, .. } = &*self.link;
-        let round_trip = if self.is_slow { await_answer(settings).await } else { Duration::ZERO };
-        let limit = settings.connect_timeout + round_trip * HANDSHAKE_ROUND_TRIPS;
+        let limit = if self.timeouts == 0 { settings.connect_timeout } else { Box::pin(self.await_server()).await };
         let patient = Settings { connect_timeout: limit, ..settings.clone() };
-        if self.is_slow {
-            Box::pin(script_hang::outwait(&self.link, &patient)).await;
-        }
-        let admitted = timeout(limit, admit(&patient, inbox.clock, &mut self.stale)).await;
+        let admitted = timeout(limit, admit(&patient, inbox.clock, &mut self.stale, self.outdated_survey)).await;
         let admitted = admitted.unwrap_or(Err(NoVoteReason::TimedOut(limit)));
-        self.is_slow = matches!(admitted, Err(NoVoteReason::TimedOut(_)));
+        let has_timed_out = matches!(admitted, Err(NoVoteReason::TimedOut(_)));
+        self.timeouts = if has_timed_out { self.timeouts.saturating_add(1) } else { 0 };
+
         match admitted {
             Ok((wire, peer)) => {
                 if std::mem::replace(&mut self.has_connected, true) {
@@ -96,12 +100,25 @@ impl Driver {
                 self.serve(wire, peer).await
             }
             Err(reason) => {
-                let reason = if self.is_slow { NoVoteReason::TimedOut(settings.connect_timeout) } else { reason };
+                let reason = if has_timed_out { NoVoteReason::TimedOut(settings.connect_timeout) } else { reason };
                 let reason = settings.locator.report_failure(reason);
                 self.link.disconnect(&reason);
                 reason
             }
         }
+    }
+
+    /// After a handshake's timeout, waits until the server answers commands and scripts. Returns the next timeout.
+    ///
+    /// That allows for the measured round trip, and backs off exponentially. A handshake that starts over adds to the
+    /// load that has made it slow.
+    async fn await_server(&self) -> Duration {
+        let settings = &self.link.settings;
+        let transit = await_answer(settings).await * HANDSHAKE_ROUND_TRIPS;
+        let patient = Settings { connect_timeout: settings.connect_timeout + transit, ..settings.clone() };
+        script_hang::outwait(&self.link, &patient).await;
+
+        settings.connect_timeout * (1 << self.timeouts.min(HANDSHAKE_DOUBLINGS)) + transit
     }
 
     /// Serves one connection until it is lost, then fails its unfinished operations and keeps the releases among them

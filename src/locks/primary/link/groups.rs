@@ -10,6 +10,10 @@
 //! A server can reject the whole call because of one key, for example one that its ACL denies. Nothing has been
 //! executed in that case: each operation is resent separately, and grouping is suspended for a while.
 //!
+//! On Dragonfly, a [barrier](super::barrier) separates the operations on one lock. Inspections are held back too, so that
+//! they share the barrier between their two commands. So are the reads of `WATCH` counters, one of which follows each take
+//! of an adopted lock.
+//!
 //! Extensions of single locks do not use `PEXPIRE … GT`, which servers before Redis 7.0 lack.
 
 use std::ops::Range;
@@ -18,6 +22,7 @@ use std::{iter, ptr};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::barrier::BARRIER;
 use super::control::{Dialect, ScriptForm};
 use super::pipeline::{Pipeline, Queued};
 use super::shard::shard_of;
@@ -26,7 +31,7 @@ use crate::lock::Resource;
 use crate::primary::Operation;
 use crate::primary::operation::{Encoder, GroupPart, ScriptCall};
 use crate::primary::scripts::GroupScript;
-use crate::protocol::Answer;
+use crate::protocol::{Answer, encode_request};
 
 /// The operations that a connection holds back while it builds a batch, so that those with the same Lua script can
 /// share one call.
@@ -34,10 +39,14 @@ use crate::protocol::Answer;
 pub(crate) struct Groups {
     /// The held-back operations, grouped by the script that they call. There is one entry for each script used so far.
     by_script: Vec<Group>,
-    /// The number of operations held back to share a script call.
+    /// The inspections that are held back to share a barrier.
+    inspections: Vec<Queued>,
+    /// The reads of `WATCH` counters, which are written last, after a barrier.
+    watch_reads: Vec<Queued>,
+    /// The number of operations held back.
     held: usize,
-    /// A Bloom filter of the lock names of the operations that are held back to share a script call. It keeps a later
-    /// operation on the same lock from overtaking them.
+    /// The locks of the operations that a later one could overtake: those that are held back and, on a parallel server,
+    /// all since the last flush.
     locks: LockFilter,
     /// Until this time, each operation gets its own script call, because the server rejected a combined call.
     cooldown_until: Option<Instant>,
@@ -53,7 +62,7 @@ struct Group {
 }
 
 impl Groups {
-    /// Returns the number of operations held back to share a script call.
+    /// Returns the number of operations held back.
     pub(crate) fn len(&self) -> usize {
         self.held
     }
@@ -61,17 +70,33 @@ impl Groups {
     /// Encodes the operation now or, if it can share a script call with others, holds it back until the next
     /// [`flush`](Self::flush).
     pub(crate) fn add(&mut self, queued: Queued, now: Instant, out: &mut Encoder<'_>, pipeline: &mut Pipeline) {
+        // It overtakes nothing, so it needs no flush.
+        if out.dialect.is_parallel && matches!(queued.operation, Operation::ReadWatch(_)) {
+            self.locks.insert(LockFilter::bit_position(queued.operation.resource()));
+            self.held += 1;
+            self.watch_reads.push(queued);
+            return;
+        }
+
         let script = self.script_of(&queued.operation, out.dialect, now);
-        if script.is_some() || self.held > 0 {
+        let can_be_overtaken = script.is_some() || out.dialect.is_parallel;
+        if can_be_overtaken || self.held > 0 {
             let lock = LockFilter::bit_position(queued.operation.resource());
             if self.locks.may_contain(lock) {
                 self.flush(out, pipeline);
             }
-            if script.is_some() {
+            if can_be_overtaken {
                 self.locks.insert(lock);
             }
         }
         debug_assert!(!self.holds(queued.operation.resource()), "an operation would overtake one on the same lock");
+
+        if out.dialect.is_parallel && matches!(queued.operation, Operation::Inspect(_)) {
+            self.held += 1;
+            self.inspections.push(queued);
+            return;
+        }
+
         let Some(script) = script else { return write_alone(queued, out, pipeline) };
         self.held += 1;
         let operations = self.group_of(script);
@@ -81,12 +106,25 @@ impl Groups {
         }
     }
 
-    /// Encodes all operations that were held back to share a Lua script call, with one call for each script.
+    /// Encodes all operations that were held back, with one call for each script. No later operation can overtake the
+    /// ones so far.
     pub(crate) fn flush(&mut self, out: &mut Encoder<'_>, pipeline: &mut Pipeline) {
-        if std::mem::take(&mut self.held) > 0 {
-            self.locks = LockFilter::default();
-            self.by_script.iter_mut().for_each(|group| group.write(out, pipeline));
+        if std::mem::take(&mut self.held) == 0 && !out.dialect.is_parallel {
+            return;
         }
+
+        self.locks = LockFilter::default();
+        self.by_script.iter_mut().for_each(|group| group.write(out, pipeline));
+        if !self.inspections.is_empty() {
+            write_parts(&self.inspections, GroupPart::Before, out);
+            encode_request(BARRIER, out.output);
+            write_parts(&self.inspections, GroupPart::After, out);
+            pipeline.push_split(self.inspections.drain(..));
+        }
+        pipeline.barrier(out.output);
+
+        self.watch_reads.drain(..).for_each(|queued| write_alone(queued, out, pipeline));
+        pipeline.barrier(out.output);
     }
 
     /// Stops combining operations into one script call for `GROUPS_COOLDOWN`, after the server rejected such a call.
@@ -96,16 +134,16 @@ impl Groups {
         self.by_script.iter_mut().for_each(|group| group.call = ScriptCall::Source);
     }
 
-    /// Returns the operations that were held back for a combined script call, and not yet written, when the connection
-    /// was lost.
+    /// Returns the operations that were held back, and not yet written, when the connection was lost.
     pub(crate) fn into_operations(self) -> impl Iterator<Item = Queued> {
-        self.by_script.into_iter().flat_map(|group| group.operations)
+        self.by_script.into_iter().flat_map(|group| group.operations).chain(self.inspections).chain(self.watch_reads)
     }
 
-    /// Returns whether an operation on this lock is held back for a combined script call. Unlike the Bloom filter in
-    /// `locks`, this linear search is exact, but slow.
+    /// Returns whether an operation on this lock is held back. Unlike the Bloom filter in `locks`, this linear search
+    /// is exact, but slow.
     fn holds(&self, resource: &Resource) -> bool {
-        let mut held = self.by_script.iter().flat_map(|group| &group.operations);
+        let grouped = self.by_script.iter().flat_map(|group| &group.operations);
+        let mut held = grouped.chain(&self.inspections).chain(&self.watch_reads);
         held.any(|queued| queued.operation.resource().lock_name() == resource.lock_name())
     }
 
@@ -130,11 +168,6 @@ impl Group {
             return self.operations.drain(..).for_each(|queued| write_alone(queued, out, pipeline));
         }
         let calls = self.split(out);
-        let write_parts = |operations: &[Queued], part, out: &mut Encoder<'_>| {
-            for queued in operations {
-                queued.operation.exchange().encode_part(part, out);
-            }
-        };
         // The preceding commands of all calls go first, because the server runs consecutive commands in parallel.
         write_parts(&self.operations, GroupPart::Before, out);
         for operations in calls.ranges().map(|range| &self.operations[range]) {
@@ -199,6 +232,12 @@ impl Calls {
     }
 }
 
+fn write_parts(operations: &[Queued], part: GroupPart, out: &mut Encoder<'_>) {
+    for queued in operations {
+        queued.operation.exchange().encode_part(part, out);
+    }
+}
+
 #[inline]
 pub(crate) fn write_alone(queued: Queued, out: &mut Encoder<'_>, pipeline: &mut Pipeline) {
     queued.operation.exchange().encode(out);
@@ -217,9 +256,8 @@ pub(crate) fn shares(answer: Answer, operations: usize) -> Result<Vec<Answer>, V
     }
 }
 
-/// A Bloom filter, with one hash function, of the lock names whose operations are held back for a combined script call.
-/// A false positive only sends that call early. All permits of a semaphore count as one name, because an inspection
-/// reads all of them.
+/// A Bloom filter of lock names, with one hash function. A false positive only causes an early flush. All permits of a
+/// semaphore count as one name, because an inspection reads all of them.
 #[derive(Debug)]
 struct LockFilter([u64; 64]);
 

@@ -7,7 +7,7 @@
 //! The commands are pipelined, because a handshake that exceeds `connect_timeout_ms` starts over, and every round trip
 //! of a busy proxy is slow.
 //!
-//! This module also has the permission checks, and ends the link's previous connections.
+//! This module also has the permission checks.
 //!
 //! # Permissions
 //!
@@ -36,8 +36,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use redis::{InfoDict, Pipeline, RedisResult, Value};
 
-use super::control::{Survey, reason_for};
+use super::barrier::BARRIER;
+use super::control::reason_for;
 use super::pipeline::TailAnswers;
+use super::stale::StaleConnections;
+use super::surveys::SurveyNumber;
 use super::wire::{Wire, accepted};
 use super::{Peer, Settings};
 use crate::clock::Clock;
@@ -55,10 +58,6 @@ use crate::primary::shared_members;
 use crate::protocol::{Answer, info_field, parse_integer};
 
 const LOG_TARGET: &str = "redlock_proxy::primary::link::handshake";
-
-/// Maximum number of `CLIENT KILL` commands that one handshake sends to close the link's previous connections. If any
-/// remain after that, the handshake fails.
-const MAX_KILLS: usize = 1_000;
 
 /// The name of the proxy's connections to primaries in `CLIENT LIST`. Proxies of 0.9.0 delay or refuse a refill beside
 /// `redlock-proxy` and `redlock-proxy/2`, and write no key blocker beside `redlock-proxy/3`.
@@ -87,15 +86,16 @@ impl RoleQuery {
     }
 }
 
-/// Opens a connection to the primary and performs the whole handshake.
+/// Opens a connection to the primary and performs the whole handshake. It uses no survey up to the `outdated` one.
 pub(crate) async fn admit(
     settings: &Settings,
     clock: Clock,
     stale: &mut StaleConnections,
+    outdated: SurveyNumber,
 ) -> Result<(Wire, Peer), NoVoteReason> {
     let location = settings.locator.locate().await;
     // Boxed, or `unless_moved` would reserve space for this large future twice.
-    let both = Box::pin(async { tokio::join!(identify(settings), Survey::take(settings)) });
+    let both = Box::pin(async { tokio::join!(identify(settings), settings.surveys.after(outdated, settings)) });
     let (identified, survey) = location.unless_moved(both).await?;
     // Report the link's error first: a replica also refuses some of the survey's commands.
     let (mut wire, client_id, role_query, (run, evictions)) = identified?;
@@ -133,7 +133,7 @@ pub(crate) async fn admit(
     }
     settings.links.settle(survey.threads);
     eviction::record(evictions, &mut wire, settings, &run).await.inspect_err(record_loss)?;
-    kill_stale_connections(&mut wire, stale, &survey.run).await?;
+    stale.end(&mut wire, &survey).await?;
     let asked = clock.now();
     let time = observe(&mut wire, settings, clock, &run).await?;
     Ok((
@@ -160,13 +160,13 @@ async fn observe(wire: &mut Wire, settings: &Settings, clock: Clock, run: &str) 
     let [incarnations, marker, record, seal, grace, step] =
         [&keys.incarnations, &keys.marker, &keys.members, &keys.seal, &keys.grace, &keys.step]
             .map(|key| [b"GET", &key[..]]);
-    // The record is read after the marker: one that changes between the two reads does not belong to this marker. The
-    // second `TIME` keeps Dragonfly from reordering them.
-    wire.pipeline(&[TIME, &incarnations, &marker, TIME, &record, &seal, &grace, &step]);
+    // The record is read after the marker: one that changes between the two reads does not belong to this marker.
+    wire.pipeline(&[TIME, &incarnations, BARRIER, &marker, BARRIER, &record, &seal, &grace, &step]);
     let time = accepted(wire.answer_to(TIME).await?)?;
     let incarnations = wire.answer_to(&incarnations).await?;
+    wire.answer_to(BARRIER).await?;
     let marker = wire.answer_to(&marker).await?;
-    wire.answer_to(TIME).await?;
+    wire.answer_to(BARRIER).await?;
     let record = wire.answer_to(&record).await?;
     let seal = if let Answer::Bulk(seal) = wire.answer_to(&seal).await? { Some(Seal::parse(&seal)) } else { None };
     let grace = if let Answer::Bulk(marker) = wire.answer_to(&grace).await? { Marker::parse(&marker) } else { None };
@@ -370,8 +370,8 @@ fn info_text(answer: Answer) -> Result<Bytes, NoVoteReason> {
     }
 }
 
-/// Returns the run id, which identifies the server process: `run_id` or, where there is none (Dragonfly), the
-/// replication id, which a primary also regenerates at each start.
+/// Returns the run id, which identifies the server process: `run_id` or, where there is none (Dragonfly before
+/// 2.2), the replication id, which a primary also regenerates at each start.
 pub(crate) fn run_of(info: &InfoDict) -> Result<String, NoVoteReason> {
     info.get::<String>("run_id")
         .or_else(|| info.get::<String>("master_replid"))
@@ -379,32 +379,12 @@ pub(crate) fn run_of(info: &InfoDict) -> Result<String, NoVoteReason> {
         .ok_or_else(|| NoVoteReason::Other("INFO shows neither run_id nor master_replid".into()))
 }
 
-async fn kill_stale_connections(wire: &mut Wire, stale: &mut StaleConnections, run: &str) -> Result<(), NoVoteReason> {
-    for _ in 0..MAX_KILLS {
-        let Some(client_id) = stale.next_to_kill(run) else { return Ok(()) };
-        let ended = match wire.ask(&[b"CLIENT", b"KILL", b"ID", client_id.to_string().as_bytes()]).await? {
-            Answer::Integer(ended) => Some(ended),
-            Answer::Error(error) => match classify(&error) {
-                reason @ NoVoteReason::Other(_) => {
-                    tracing::warn!(target: LOG_TARGET, %reason, "CLIENT KILL was refused: commands in flight on a lost connection may still run");
-                    None
-                }
-                // The server is busy or loading, for example. The next handshake tries again.
-                transient => return Err(transient),
-            },
-            _ => None,
-        };
-        stale.killed(client_id, ended);
-    }
-    Err(NoVoteReason::Other("CLIENT KILL does not close a previous connection".into()))
-}
-
 /// The empty Pub/Sub message that the handshake sends to test the permission to `PUBLISH`. It is not a valid notice, so
 /// subscribed proxies ignore it.
 pub(crate) const NO_NOTICE: &[u8] = b"";
 
 /// Number of commands that the handshake sends to test the ACL permissions of the proxy's user.
-pub(crate) const PERMISSION_CHECKS: usize = CHECKED_COMMANDS.len();
+const PERMISSION_CHECKS: usize = CHECKED_COMMANDS.len();
 const CHECKED_COMMANDS: [&str; 8] = ["EVAL", "EVALSHA", "GET", "DEL", "PTTL", "PEXPIRE", "PUBLISH", "MGET"];
 
 /// Appends the permission check: commands that change nothing, but show whether the proxy's user may run what locks
@@ -500,48 +480,6 @@ impl ServerRuns {
                 None => Claim::Same,
                 Some(_) => Claim::Changed,
             },
-        }
-    }
-}
-
-/// A link's previous connections that must be confirmed closed before a new one is used. No I/O.
-///
-/// A connection that is lost with commands unanswered may have bytes in flight that the server has yet to run, and
-/// withdrawals sent over another connection could overtake them. So the new connection first ends the previous ones
-/// with `CLIENT KILL ID`, and only then sends pending releases. Each kill is repeated until the server reports no such
-/// connection, because a batch may keep running briefly after a kill is acknowledged.
-///
-/// A client id is only valid in the process that issued it. After a restart the connection is gone anyway, and its id
-/// may belong to another client.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct StaleConnections {
-    connections: Vec<StaleConnection>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct StaleConnection {
-    client_id: i64,
-    run: String,
-}
-
-impl StaleConnections {
-    /// Records a connection that was lost with commands unanswered. It had the id `client_id` in the process `run`.
-    pub fn add(&mut self, client_id: i64, run: &str) {
-        self.connections.push(StaleConnection { client_id, run: run.to_owned() });
-    }
-
-    /// Returns the client id of the next stale connection to end with `CLIENT KILL` in the server process `run`, or
-    /// `None` if none is left. Drops the entries of other processes.
-    pub fn next_to_kill(&mut self, run: &str) -> Option<i64> {
-        self.connections.retain(|stale| stale.run == run);
-        self.connections.first().map(|stale| stale.client_id)
-    }
-
-    /// Records the reply to a kill: the number of connections `ended`, where zero confirms that the connection is gone.
-    /// `None` is a refusal, which confirms nothing but is not worth retrying.
-    pub fn killed(&mut self, client_id: i64, ended: Option<i64>) {
-        if ended.is_none_or(|ended| ended <= 0) {
-            self.connections.retain(|stale| stale.client_id != client_id);
         }
     }
 }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::vec::Drain;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
+use super::barrier::BARRIER;
 use super::control::Dialect;
 use super::groups::{self, Calls};
 use crate::limits::HOLDER_BYTES;
@@ -17,7 +18,7 @@ use crate::lock::Moment;
 use crate::primary::operation::{Cancelled, Completion, Replies};
 use crate::primary::status::VoteCounts;
 use crate::primary::{NoVoteReason, Operation};
-use crate::protocol::Answer;
+use crate::protocol::{Answer, encode_request};
 
 /// A submitted operation and the deadline for its vote.
 #[derive(Debug)]
@@ -61,6 +62,8 @@ enum Written {
         before: usize,
         after: usize,
     },
+    /// A header for this many operations of two commands each. All their first commands precede all their second ones.
+    Split(usize),
     /// The request is the periodic health probe, which queries the server's role. Holds the time when it was sent.
     Probe(Instant),
     /// The role query that ends a batch.
@@ -85,8 +88,10 @@ const _: () = assert!(size_of::<Written>() <= 128);
 struct Batch {
     /// The requests, without the reads that end the batch. Those replies are found by their position.
     written: VecDeque<Written>,
-    /// The total number of replies expected.
+    /// The number of replies expected, without those to barriers.
     replies: usize,
+    /// For each unanswered barrier, the number of other replies that precede it.
+    barriers: VecDeque<usize>,
     /// When the batch was written, and the number of operations in flight at that time.
     written_at: Option<(Instant, usize)>,
     /// A lower bound on the deadlines of this batch's operations that have not timed out yet, or `None` if none has a
@@ -218,6 +223,26 @@ impl Pipeline {
         self.open.written.extend(group.map(Written::Operation));
     }
 
+    /// Records that the first commands of these operations were written, then a barrier, and then their second commands.
+    pub(crate) fn push_split(&mut self, split: Drain<'_, Queued>) {
+        let operations = split.len();
+        self.open.barriers.push_back(self.open.replies + operations);
+        self.put(Written::Split(operations), 0);
+        let earliest = split.as_slice().iter().filter_map(|queued| queued.deadline).min();
+        self.note_operations(operations, 2 * operations, earliest);
+        self.open.written.extend(split.map(Written::Operation));
+    }
+
+    /// Makes the server finish the batch's commands so far before it starts any later one. Writes a
+    /// [barrier](super::barrier) to `output` if that takes one.
+    #[inline]
+    pub(crate) fn barrier(&mut self, output: &mut BytesMut) {
+        if self.dialect.is_parallel && self.open.replies > self.open.barriers.back().map_or(0, |last| *last) {
+            encode_request(BARRIER, output);
+            self.open.barriers.push_back(self.open.replies);
+        }
+    }
+
     #[inline]
     fn note_operations(&mut self, operations: usize, replies: usize, earliest: Option<Instant>) {
         debug_assert!(self.open.clock.is_none(), "invariant 16: no operation follows the reads that end its batch");
@@ -246,8 +271,9 @@ impl Pipeline {
         self.put(Written::StepReport, 1);
     }
 
+    /// Records the reads of a clock step and its report. The [read](Self::push_read) of its ttl must follow.
     pub(crate) fn push_stored_step(&mut self) {
-        self.put(Written::StoredStep, 3);
+        self.put(Written::StoredStep, 2);
     }
 
     pub(crate) fn push_movable(&mut self) {
@@ -280,16 +306,10 @@ impl Pipeline {
         self.open.replies += 1;
     }
 
-    /// Records that the current batch reads the crash vector and the marker. These two reads must follow the `TIME`
-    /// command.
-    pub(crate) fn push_marker(&mut self) {
-        self.open.replies += 2;
-    }
-
-    /// Records that the current batch contains a second `TIME`, which is only an ordering barrier, and a read of the
-    /// membership record. They must follow the read of the marker.
-    pub(crate) fn push_members(&mut self) {
-        self.open.replies += 2;
+    /// Records a read whose reply is found by its position. After `TIME`, those are the reads of the crash vector, the
+    /// marker and perhaps the membership record.
+    pub(crate) fn push_read(&mut self) {
+        self.open.replies += 1;
     }
 
     /// Closes the batch that is being built, unless it is empty.
@@ -320,13 +340,17 @@ impl Pipeline {
     /// Buffers the next reply. Returns `true` if it completes a batch, which must then be [settled](Self::settle), and
     /// an error if no request is in flight.
     pub(crate) fn answered(&mut self, answer: Answer) -> Result<bool, Answer> {
-        let Some(batch) = self.batches.front() else { return Err(answer) };
-        // A value this long cannot be a holder's token, so do not keep it in memory until the batch is settled.
-        let is_long = matches!(&answer, Answer::Bulk(value) if value.len() > HOLDER_BYTES)
-            && !batch.has_query
-            && !batch.infos.contains(&self.answers.len());
-        self.answers.push_back(if is_long { Answer::Oversized } else { answer });
-        Ok(self.answers.len() == batch.replies)
+        let Some(batch) = self.batches.front_mut() else { return Err(answer) };
+
+        let is_for_barrier = batch.barriers.pop_front_if(|preceding| *preceding == self.answers.len()).is_some();
+        if !is_for_barrier {
+            // A value this long cannot be a holder's token, so do not keep it in memory until the batch is settled.
+            let is_long = matches!(&answer, Answer::Bulk(value) if value.len() > HOLDER_BYTES)
+                && !batch.has_query
+                && !batch.infos.contains(&self.answers.len());
+            self.answers.push_back(if is_long { Answer::Oversized } else { answer });
+        }
+        Ok(self.answers.len() == batch.replies && batch.barriers.is_empty())
     }
 
     /// Returns when the oldest batch was written, and the number of operations in flight at that time.
@@ -345,7 +369,7 @@ impl Pipeline {
     pub(crate) fn tail(&self) -> Option<TailAnswers<'_>> {
         let (at, asked) = self.batches.front()?.clock?;
         let reply = |offset: usize| self.answers.get(at + offset);
-        Some(TailAnswers { clock: reply(0)?, asked, incarnations: reply(1)?, marker: reply(2)?, members: reply(4) })
+        Some(TailAnswers { clock: reply(0)?, asked, incarnations: reply(1)?, marker: reply(2)?, members: reply(3) })
     }
 
     /// Processes the replies to the next request of the oldest batch, which must be fully answered. Returns the
@@ -390,6 +414,10 @@ impl Pipeline {
                 _ => Event::Noted,
             },
             Written::Group { calls, before, after } => self.ungroup(calls, before, after),
+            Written::Split(operations) => {
+                self.unsplit(operations);
+                Event::Noted
+            }
             Written::Operation(queued) => {
                 self.operations -= 1;
                 self.settle_operation(queued, discard_reason, oldest_valid_view, now)
@@ -420,6 +448,16 @@ impl Pipeline {
             iter::from_fn(|| preceding.pop()).take(before).for_each(|answer| self.answers.push_front(answer));
         }
         event
+    }
+
+    /// Puts the two buffered replies of each of these [split](Written::Split) operations next to each other.
+    fn unsplit(&mut self, operations: usize) {
+        let firsts = self.take_answers(operations);
+        let seconds = self.take_answers(operations);
+        for (first, second) in firsts.into_iter().zip(seconds).rev() {
+            self.answers.push_front(second);
+            self.answers.push_front(first);
+        }
     }
 
     fn take_answers(&mut self, count: usize) -> Vec<Answer> {

@@ -38,7 +38,8 @@ pub(crate) trait Exchange {
     }
 
     /// Encodes this operation's share of one section of a script call that several operations make together: its
-    /// preceding commands, its key or its arguments. Called only if there is a [`group_script`](Self::group_script).
+    /// preceding commands, its key or its arguments. Called only if there is a [`group_script`](Self::group_script), and
+    /// for inspections, which share a barrier instead.
     fn encode_part(&self, _part: GroupPart, _out: &mut Encoder<'_>) {}
 
     /// Returns the number of replies that the request produces.

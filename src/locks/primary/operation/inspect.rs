@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cancelled, Completion, Encoder, Exchange, Replies};
+use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, Replies};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{Holder, InspectVote, Resource};
 use crate::primary::link::control::Dialect;
@@ -25,6 +25,14 @@ impl Exchange for Inspect {
     fn encode(&self, out: &mut Encoder<'_>) {
         out.get(&self.resource);
         out.pttl(&self.resource);
+    }
+
+    fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
+        match part {
+            GroupPart::Before => out.get(&self.resource),
+            GroupPart::Key | GroupPart::Arguments => {}
+            GroupPart::After => out.pttl(&self.resource),
+        }
     }
 
     fn reply_count(&self, _dialect: Dialect) -> usize {

@@ -27,6 +27,7 @@ const MODERN: Dialect = Dialect {
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Alone,
     has_shard_channels_only: false,
+    is_parallel: false,
 };
 const VALKEY: Dialect = Dialect {
     acquire: AcquireForm::SetNxGet,
@@ -34,6 +35,7 @@ const VALKEY: Dialect = Dialect {
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Alone,
     has_shard_channels_only: false,
+    is_parallel: false,
 };
 const PLAIN: Dialect = Dialect {
     acquire: AcquireForm::SetNxThenGet,
@@ -41,6 +43,7 @@ const PLAIN: Dialect = Dialect {
     read_form: ReadForm::Get,
     scripts: ScriptForm::Alone,
     has_shard_channels_only: false,
+    is_parallel: false,
 };
 
 /// Completes the operation with these replies, which are on time and count as votes.

@@ -27,6 +27,7 @@ use crate::net::naming_command;
 use crate::primary::discovery::slot;
 use crate::primary::eviction::{self, READ_COUNT};
 use crate::primary::link::Settings;
+use crate::primary::link::barrier::BARRIER;
 use crate::primary::link::handshake::{read_run, unix_micros};
 use crate::primary::link::inbox::Inbox;
 use crate::primary::link::pipeline::TailAnswers;
@@ -216,15 +217,22 @@ impl RefillWire {
         count: usize,
     ) -> Result<(Vec<Answer>, bool), NoVoteReason> {
         let may_evict = evictions.policy.is_some() && evictions.is_watched();
+        encode_request(BARRIER, &mut wire.output);
         if may_evict {
             encode_request(READ_COUNT, &mut wire.output);
         }
-        wire.output.extend_from_slice(&self.keys(node).tail);
+        wire.output.extend_from_slice(&self.keys(node).read_clock_and_vector);
+        encode_request(BARRIER, &mut wire.output);
+        wire.output.extend_from_slice(&self.keys(node).read_marker);
+
         let asked = self.clock.now();
         let limit = self.servers[node.index()].silence_timeout;
-        let answers = timeout(limit, wire.answers(count + usize::from(may_evict) + 3)).await;
+        let answers = timeout(limit, wire.answers(count + usize::from(may_evict) + 5)).await;
         let mut answers = answers.map_err(|_| NoVoteReason::TimedOut(limit))??;
-        let [info @ .., clock, incarnations, marker] = &answers.split_off(count)[..] else { return Err(unexpected()) };
+        let [_, info @ .., clock, incarnations, _, marker] = &answers.split_off(count)[..] else {
+            return Err(unexpected());
+        };
+
         info.iter().try_for_each(|info| evictions.observe(eviction::count(eviction::text(info)?)))?;
         let tail = TailAnswers { clock, asked, incarnations, marker, members: None };
         let observation = parse_observation(&tail, unix_micros(clock), self.clock.now())?;
@@ -348,12 +356,15 @@ impl RefillWire {
         let keys: Vec<&Bytes> = short.iter().map(|index| &names[*index]).collect();
         let mut commands = BytesMut::new();
         self.encode(node, b"MGET", &keys, &mut commands);
+        encode_request(BARRIER, &mut commands);
         for name in &keys {
             self.encode(node, b"PTTL", &[name], &mut commands);
         }
+        encode_request(BARRIER, &mut commands);
         self.encode(node, b"MGET", &keys, &mut commands);
-        let answers = self.pipeline_mget(node, &commands, short.len() + 2).await?;
-        if let [Answer::Array(before), left @ .., Answer::Array(after)] = &answers[..] {
+
+        let answers = self.pipeline_mget(node, &commands, short.len() + 4).await?;
+        if let [Answer::Array(before), _, left @ .., _, Answer::Array(after)] = &answers[..] {
             for (((index, before), left), after) in short.iter().zip(before).zip(left).zip(after) {
                 found[*index] = unchanged_string(before, left, after);
             }

@@ -714,8 +714,9 @@ pub(super) enum BackgroundRequest {
     /// An `ECHO` of this nonce whose reply no command is waiting for. Either it was sent after the client's EOF to
     /// confirm that all requests have run, or it was sent ahead of a lock command and has timed out.
     Barrier([u8; NONCE_BYTES]),
-    /// An `ECHO` that keeps the upstream from closing the connection as idle. Its reply is ignored.
-    KeepAlive,
+    /// An `ECHO` whose reply is ignored. It keeps the upstream from closing the connection as idle, or from reordering the
+    /// requests around it.
+    Echo,
     /// A request of a lock command, such as a guard or a deferred `PUBLISH`.
     Write(PendingWrite),
     /// A `HELLO` that the proxy sent because its reply shows whether the upstream is in cluster mode.
@@ -766,7 +767,7 @@ impl UpstreamRelay {
             }
             BackgroundRequest::Mark => self.mark.answered(answer),
             BackgroundRequest::Command(name) => self.upstreams.learned().learn(&name, answer),
-            BackgroundRequest::Barrier(_) | BackgroundRequest::KeepAlive => {}
+            BackgroundRequest::Barrier(_) | BackgroundRequest::Echo => {}
         }
     }
 
@@ -836,8 +837,12 @@ impl UpstreamRelay {
     /// Sends a keep-alive if the connection is idle.
     pub(super) fn send_keep_alive(&mut self) {
         if self.background_requests.is_empty() && self.can_send_background() {
-            self.send_background(&[b"ECHO", b"redlock-proxy"], BackgroundRequest::KeepAlive);
+            self.send_echo();
         }
+    }
+
+    pub(super) fn send_echo(&mut self) {
+        self.send_background(&[b"ECHO", b"redlock-proxy"], BackgroundRequest::Echo);
     }
 
     /// Returns whether the proxy can insert a request of its own between the client's requests to the upstream, and

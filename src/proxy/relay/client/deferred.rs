@@ -4,6 +4,9 @@
 //! They go over the client's own line, and run before its later commands. A lock's reply does not wait for a deferred write,
 //! because locks must not depend on the upstream. One that cannot be sent, or that the upstream refuses, is counted and logged,
 //! and is not retried.
+//!
+//! The other requests are scripts, or are awaited, so Dragonfly keeps their order.
+//! A deferred deletion needs a barrier after it, or a signal could overtake the `DEL` that clears its list.
 
 use std::fmt;
 use std::sync::Arc;
@@ -52,6 +55,10 @@ impl PendingWrite {
         let (sender, receiver) = oneshot::channel();
         self.reply = Some(sender);
         receiver
+    }
+
+    fn is_deletion(&self) -> bool {
+        self.words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink"))
     }
 
     /// Whether its lock command has stopped waiting for the upstream.
@@ -202,7 +209,12 @@ impl UpstreamRelay {
             encode_request(&write.words.iter().map(Bytes::as_ref).collect::<Vec<_>>(), &mut self.internal_requests);
             write.words.truncate(2);
             write.is_sent = true;
+            let needs_barrier = write.is_deletion();
             self.expect_background(BackgroundRequest::Write(write));
+
+            if needs_barrier {
+                self.send_echo();
+            }
         }
     }
 }

@@ -29,9 +29,9 @@ use crate::relay::{AuthRequirement, ConnectOptions, Credentials, OpenError, Upst
 /// The random ID that the upstream's server process generates at startup. A different ID reveals a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum UpstreamRun {
-    /// The `run_id` field of `INFO server`, which identifies a Redis or Valkey process.
+    /// The `run_id` field of `INFO server`, which identifies a process. No server that has it keeps a script's `SELECT`.
     Id(Bytes),
-    /// The `master_replid` field of `INFO replication`, which identifies a Dragonfly process.
+    /// The `master_replid` field of `INFO replication`, which identifies a Dragonfly before 2.2.
     Replication(Bytes),
 }
 

@@ -145,7 +145,7 @@ impl<'a> Pump<'a> {
     fn half_close(&mut self) {
         if !self.ended {
             self.ended = true;
-            self.enqueue(Piece::End);
+            self.enqueue(Piece::End, Duration::ZERO);
         }
     }
 
@@ -156,13 +156,20 @@ impl<'a> Pump<'a> {
         } else {
             self.ended = true;
         }
-        if self.fault != Fault::BlackHole && !self.link.swallowed.load(Ordering::Acquire) {
-            self.enqueue(piece);
+        if self.fault == Fault::BlackHole || self.link.swallowed.load(Ordering::Acquire) {
+            return;
+        }
+
+        let (Fault::Split { cuts, pause }, Piece::Bytes(bytes)) = (self.fault, &piece) else {
+            return self.enqueue(piece, Duration::ZERO);
+        };
+        for (index, part) in (0..).zip(cuts.split(bytes, &mut self.random)) {
+            self.enqueue(Piece::Bytes(part), pause * index);
         }
     }
 
-    fn enqueue(&mut self, piece: Piece) {
-        let mut due = Instant::now() + self.shared.latency;
+    fn enqueue(&mut self, piece: Piece, delay: Duration) {
+        let mut due = Instant::now() + self.shared.latency + delay;
         if let Fault::Delay { latency, jitter } = self.fault {
             due += latency + self.random_part(jitter);
         }

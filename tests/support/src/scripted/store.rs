@@ -190,6 +190,9 @@ impl Store {
             ("EVAL", [_, keys, rest @ ..]) if keys == b"4" && rest.len() == 10 && rest[0].ends_with(MARKER) => {
                 self.mark(&rest[..3], &rest[4..7], &rest[7..])
             }
+            ("SCRIPT", [subcommand, digests @ ..]) if subcommand == b"EXISTS" => {
+                [format!("*{}\r\n", digests.len()).into_bytes(), integer(0).repeat(digests.len())].concat()
+            }
             ("EVAL" | "SCRIPT", _) => error("ERR a scripted node runs no scripts until its test says what they do"),
             (known, _) if COMMANDS.contains(&known) => {
                 error(&format!("ERR wrong number of arguments for '{}' command", known.to_lowercase()))

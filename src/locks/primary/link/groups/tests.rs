@@ -12,7 +12,7 @@ use super::*;
 use crate::lock::{FenceNumber, Moment, NodeId, Token, Ttl};
 use crate::primary::link::control::{AcquireForm, DeleteForm, ReadForm};
 use crate::primary::link::pipeline::Event;
-use crate::primary::operation::{Acquire, CounterRaise, Extend, InspectPermits, Release};
+use crate::primary::operation::{Acquire, CounterRaise, Extend, Inspect, InspectPermits, ReadWatch, Release};
 use crate::primary::{Ballot, NoVoteReason, Ticket, Vote};
 
 const DIALECT: Dialect = Dialect {
@@ -21,8 +21,10 @@ const DIALECT: Dialect = Dialect {
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Grouped,
     has_shard_channels_only: false,
+    is_parallel: false,
 };
 const BY_THREAD: Dialect = Dialect { scripts: ScriptForm::GroupedByThread(4), ..DIALECT };
+const PARALLEL: Dialect = Dialect { delete: DeleteForm::DelexIfeq, is_parallel: true, ..BY_THREAD };
 
 #[derive(Debug, Clone, Copy)]
 enum Ask {
@@ -35,6 +37,8 @@ enum Ask {
     Extend,
     ReleasePermit,
     LookAtPermits,
+    Look,
+    ReadWatch,
 }
 
 /// A test double for the receiver of the primaries' votes, which records each vote as text.
@@ -97,6 +101,8 @@ impl Connection {
                 .into()
             }
             Ask::LookAtPermits => InspectPermits::new(resource, 0..2, self.ticket()).into(),
+            Ask::Look => Inspect { resource, ticket: self.ticket() }.into(),
+            Ask::ReadWatch => ReadWatch { resource, ticket: self.ticket() }.into(),
             Ask::Extend => Extend { resource, token, ttl, ticket: self.ticket() }.into(),
         }
     }
@@ -191,6 +197,35 @@ fn owners_read_their_records_after_the_shared_raise() {
     let answers = vec![Answer::Null, Answer::Null, counters, own, bulk("a successor"), Answer::Integer(1)];
     let lost = format!("Raised({:?}, Lost)", FenceNumber::new(7));
     assert_eq!(connection.answer(answers).1, ["Raised(None, Kept)", "Granted", &lost, "Granted", "Deleted"]);
+}
+
+#[test]
+fn a_barrier_separates_only_operations_on_one_lock() {
+    let mut connection = Connection::new(PARALLEL);
+    let batch = [(Ask::Take, 1), (Ask::Take, 2), (Ask::Release, 3), (Ask::Release, 1), (Ask::Release, 2)];
+    let calls = ["SET", "SET", "DELEX", "CLIENT", "DELEX", "DELEX", "CLIENT"];
+    assert_eq!(connection.calls(&batch, Instant::now()), calls);
+
+    let answers = [Answer::Null, Answer::Null].into_iter().chain([0, 77, 0, 1, 77].map(Answer::Integer));
+    assert_eq!(connection.answer(answers.collect()).1, ["Granted", "Granted", "Lacking", "Lacking", "Deleted"]);
+}
+
+#[test]
+fn inspections_share_the_barrier_between_value_and_ttl() {
+    let mut connection = Connection::new(PARALLEL);
+    let batch = [(Ask::Look, 1), (Ask::Take, 2), (Ask::Look, 3)];
+    assert_eq!(connection.calls(&batch, Instant::now()), ["SET", "GET", "GET", "CLIENT", "PTTL", "PTTL", "CLIENT"]);
+
+    let answers = [Answer::Null, bulk("one"), bulk("three")].into_iter().chain([77, 1, 3, 77].map(Answer::Integer));
+    let votes = ["Granted", "Held(Value(b\"one\"), Some(1ms))", "Held(Value(b\"three\"), Some(3ms))"];
+    assert_eq!(connection.answer(answers.collect()).1, votes);
+}
+
+#[test]
+fn adopted_takes_share_the_barrier_before_their_watch_reads() {
+    let batch = [(Ask::Take, 1), (Ask::ReadWatch, 1), (Ask::Take, 2), (Ask::ReadWatch, 2), (Ask::Release, 2)];
+    let calls = ["SET", "SET", "CLIENT", "GET", "GET", "GET", "GET", "CLIENT", "DELEX", "CLIENT"];
+    assert_eq!(Connection::new(PARALLEL).calls(&batch, Instant::now()), calls);
 }
 
 #[test]
@@ -292,12 +327,18 @@ proptest! {
     fn operations_are_written_once_and_in_order_per_key(
         batch in prop_oneof![Just(4_u16), Just(60), Just(5_000)]
             .prop_flat_map(|keys| prop::collection::vec((any_ask(), 0..keys), 0..400)),
-        dialect in prop::sample::select(&[DIALECT, BY_THREAD][..]),
+        dialect in prop::sample::select(&[DIALECT, BY_THREAD, PARALLEL][..]),
     ) {
         let mut connection = Connection::new(dialect);
         let mut last = HashMap::new();
         let mut written = Vec::new();
-        for (number, words) in connection.write(&batch, Instant::now()).iter().enumerate() {
+        // The requests of one step may run in any order.
+        let mut step = 0;
+        for words in connection.write(&batch, Instant::now()) {
+            let is_ordered = usize::from(!dialect.is_parallel || matches!(&*words[0], "CLIENT" | "EVAL" | "EVALSHA"));
+            let number = step + is_ordered;
+            step = number + is_ordered;
+
             let tokens = words.iter().filter(|word| word.starts_with("0000000000") && word.len() >= 40);
             let indexes: Vec<usize> = tokens.map(|token| token[..40].parse().expect("digits")).collect();
             prop_assert!(indexes.len() <= GROUP_OPERATIONS);

@@ -1,5 +1,4 @@
 mod server_runs;
-mod stale_connections;
 
 use bytes::Bytes;
 

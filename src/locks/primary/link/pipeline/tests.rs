@@ -16,6 +16,7 @@ const DIALECT: Dialect = Dialect {
     read_form: ReadForm::Mget,
     scripts: ScriptForm::Alone,
     has_shard_channels_only: false,
+    is_parallel: false,
 };
 const NODE_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -92,7 +93,7 @@ async fn votes_are_cast_once_the_whole_batch_is_answered() {
     pipeline.push(fenced(&votes, 0));
     pipeline.push(extension(&votes, 1));
     pipeline.push_clock(Moment::from_micros(7));
-    pipeline.push_marker();
+    (0..2).for_each(|_| pipeline.push_read());
     pipeline.end_batch(Instant::now());
     pipeline.push(fenced(&votes, 2));
     pipeline.end_batch(Instant::now());
@@ -126,14 +127,13 @@ async fn final_reads_are_found_and_end_with_their_batch() {
     pipeline.push_trial();
     pipeline.push_infos(1);
     pipeline.push_clock(Moment::from_micros(7));
-    pipeline.push_marker();
-    pipeline.push_members();
+    (0..3).for_each(|_| pipeline.push_read());
     pipeline.end_batch(Instant::now());
     pipeline.push_trial();
     pipeline.push_clock(Moment::from_micros(8));
     pipeline.end_batch(Instant::now());
 
-    (0..6).for_each(|position| partly(&mut pipeline, Answer::Integer(position)));
+    (0..5).for_each(|position| partly(&mut pipeline, Answer::Integer(position)));
     assert_eq!(pipeline.answered(bulk()), Ok(true));
     assert!(pipeline.infos().eq([&Answer::Integer(1)]));
     let tail = pipeline.tail().expect("the batch read the clock and the marker");
