@@ -11,7 +11,7 @@
 
 # All servers have the same settings. The primaries do not replicate: Redlock needs them to be independent.
 x-server: &server
-  image: docker.dragonflydb.io/dragonflydb/dragonfly:v1.40.1
+  image: docker.dragonflydb.io/dragonflydb/dragonfly:v2.2.3
   command:
     - dragonfly
     - --logtostderr

@@ -50,7 +50,7 @@ jobs:
       # The tests start, pause and kill their own servers, so they need the program and not a container.
       - name: Copy Dragonfly out of its official image
         run: |
-          container=$(docker create docker.dragonflydb.io/dragonflydb/dragonfly:v1.40.1)
+          container=$(docker create docker.dragonflydb.io/dragonflydb/dragonfly:v2.2.3)
           docker cp "$container:/usr/local/bin/dragonfly" "$RUNNER_TEMP/dragonfly"
       - uses: mamba-org/setup-micromamba@v2
         with: {init-shell: none}

@@ -85,7 +85,7 @@ securityContext:
 dragonfly:
   enabled: false
   # It may end in @sha256:….
-  image: docker.dragonflydb.io/dragonflydb/dragonfly:v1.40.1
+  image: docker.dragonflydb.io/dragonflydb/dragonfly:v2.2.3
   # The existing Secret with the password that the proxies send to the primaries. It must not end in a newline.
   auth:
     secretName: redlock-proxy
