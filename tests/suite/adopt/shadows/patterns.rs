@@ -99,6 +99,7 @@ async fn the_only_proxy_needs_its_pattern_after_a_crash() {
     let prefixed = |options: ProxyOptions| options.set("key_prefix", "a*b:");
     let proxy = start(prefixed(adopting(&fleet))).await;
     proxy.command(&["EVAL", ENTER, "1", "lock:hash", "me", "50000"]).await;
+    crate::common::settled(&proxy).await;
     proxy.kill();
     proxy.wait_exit().await;
     fleet[0].kill();
