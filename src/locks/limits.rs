@@ -312,6 +312,8 @@ pub const MEMBERS_MEMORY_MS: RangeInclusive<u64> = 1_000..=MEMBERS_MEMORY_MS_DEF
 pub const MEMBERS_MEMORY_MS_DEFAULT: u64 = 600_000;
 pub const PROBE_INTERVAL_MS: RangeInclusive<u64> = 100..=60_000;
 pub const PROBE_INTERVAL_MS_DEFAULT: u64 = 1_000;
+/// The number of batches in flight at which a link to a Dragonfly paces further ones, while their replies are late.
+pub const QUEUED_BATCHES: usize = 3;
 /// Default number of connections to a primary whose server executes commands on several threads, such as Dragonfly.
 pub const MULTITHREADED_SERVER_LINKS: usize = 4;
 /// The range of the idle time before the first TCP keep-alive probe. The maximum is the largest value that Linux

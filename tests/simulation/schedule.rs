@@ -48,6 +48,8 @@ pub(crate) struct Setup {
     pub(crate) round_trip: (Ms, Ms),
     /// The most that is added to one packet's delay.
     pub(crate) jitter: Ms,
+    /// How long a barrier keeps a server waiting for its threads.
+    pub(crate) barrier_time: Ms,
     /// The most by which the servers' clocks differ at first.
     pub(crate) clock_offset: Ms,
     /// The range of the servers' clock rates, in microseconds per millisecond.
@@ -186,6 +188,7 @@ impl Default for Setup {
             hides_replicas: false,
             round_trip: (2, 2),
             jitter: 0,
+            barrier_time: 0,
             clock_offset: 0,
             clock_rate: (1_000, 1_000),
         }

@@ -3,10 +3,11 @@
 use super::{ONCE, SESSION, play};
 use crate::canaries::Canary;
 use crate::clients::{Client, Kind, Renewal};
-use crate::hosts::{C, PROXIES};
+use crate::hosts::{ABC, C, PROXIES};
 use crate::oracles::{Reply, Request};
-use crate::schedule::Event::{self, Cut, Run, Throttle};
-use crate::schedule::{Ms, Schedule};
+use crate::schedule::Event::{self, Cut, Run, Slow, Throttle};
+use crate::schedule::{EVER, Ms, Schedule};
+use crate::server::Product;
 use crate::world::World;
 
 /// When the closed loop begins, and when the open loop follows it.
@@ -149,4 +150,21 @@ fn throughput_needs_the_window_or_its_ceiling() {
         granted(&Canary::QueueHiddenFromTheWindow.run(&schedule), WARM + 2_000)
     });
     assert!(usual * 2 >= peak && hasty * 10 < peak, "{usual} and {hasty} of {peak}");
+}
+
+/// Clients that arrive at this interval for three seconds, and lock on three Dragonflies.
+fn arrivals_at_dragonflies(interval: usize) -> Schedule {
+    let arrivals = (0..3_000).step_by(interval).enumerate().map(|(lock, at)| (at, Run(Client { lock, ..PLAIN })));
+    Schedule::new(5_000, arrivals).with_proxies(1).with(|it| it.products.fill(Product::Dragonfly(1)))
+}
+
+/// A Dragonfly on a busy machine finishes 33 batches a second.
+#[test]
+fn slow_barriers_make_batches_larger_and_fail_no_request() {
+    assert_eq!(play(&arrivals_at_dragonflies(5).with(|it| it.barrier_time = 15)).held(), 600);
+}
+
+#[test]
+fn a_longer_path_to_dragonflies_fails_no_request() {
+    assert_eq!(play(&arrivals_at_dragonflies(25).and([(500, Slow(PROXIES, ABC, 300, EVER))])).held(), 120);
 }

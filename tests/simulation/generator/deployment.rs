@@ -50,6 +50,7 @@ pub(super) fn setup(seed: u64, random: &mut Random) -> Setup {
         hides_replicas: random.percent(40),
         round_trip: random.pick(&[(1, 1), (1, 4), (1, 4), (2, 20), (2, 60)]),
         jitter: random.pick(&[0, 1, 4]),
+        barrier_time: 0,
         clock_offset: random.pick(&[0, 1_000, 3_600_000]),
         clock_rate: random.pick(&[(1_000, 1_000), (991, 1_009), (1_009, 1_009)]),
     }

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 use super::World;
 use crate::canaries::Canary;
+use crate::server::Server;
 use crate::server::resp::{self, Command};
 
 /// The share of string commands that are overtaken without being held up, in a world with jitter.
@@ -11,7 +12,7 @@ const OVERTAKEN_PERCENT: u64 = 10;
 
 impl World {
     pub(super) fn is_parallel(&self, id: usize) -> bool {
-        self.servers.get(self.network.connections[id].server).is_some_and(|server| server.is_dragonfly())
+        self.servers.get(self.network.connections[id].server).is_some_and(Server::is_dragonfly)
     }
 
     /// Decides whether the commands behind `command` run first. They always do if it `is_held_up`.

@@ -134,7 +134,10 @@ impl World {
     fn answer_client(&mut self, id: usize, words: &[&[u8]]) -> Answer {
         let mut clients = self.clients_of(Hosts::one(self.network.connections[id].server));
         match *words {
-            [b"ID"] => count(id),
+            [b"ID"] => {
+                self.wait_for_threads(self.network.connections[id].server);
+                count(id)
+            }
             [b"SETNAME", name] => {
                 self.network.connections[id].name = name.escape_ascii().to_string();
                 ok()
@@ -147,6 +150,12 @@ impl World {
             [b"KILL", b"ID", other] if clients.contains(&number(other)) => count(self.kill_client(number(other))),
             [b"KILL", b"ID", _] => count(0),
             _ => error("ERR unknown subcommand"),
+        }
+    }
+
+    fn wait_for_threads(&mut self, host: Host) {
+        if let Some(condition) = self.conditions.get_mut(host).filter(|_| self.setup.barrier_time > 0) {
+            condition.idle_at = condition.idle_at.max(self.now * 1_000) + self.setup.barrier_time * 1_000;
         }
     }
 

@@ -27,7 +27,9 @@ use super::stale::StaleConnections;
 use super::window::{Answered, Window};
 use super::{Link, Peer, Settings};
 use crate::clock;
-use crate::limits::{BATCH_BYTES, OPERATIONS_PER_YIELD, RECONNECT_FIRST, ROUND_MAX_DURATION, STALLED_SILENCE};
+use crate::limits::{
+    BATCH_BYTES, OPERATIONS_PER_YIELD, QUEUED_BATCHES, RECONNECT_FIRST, ROUND_MAX_DURATION, STALLED_SILENCE,
+};
 use crate::lock::{Moment, SafetyBounds};
 use crate::log::text;
 use crate::primary::eviction::{self, READ_COUNT, READ_POLICY};
@@ -63,6 +65,10 @@ pub struct Connection {
     resend: Vec<Queued>,
     /// Lock releases that the server failed to execute. They are retried when the next periodic health probe is sent.
     refused: Vec<Operation>,
+    /// When the last batch with operations was built.
+    last_operations: Instant,
+    /// When the operations that [wait for a larger batch](Self::has_queued_batches) are sent at the latest.
+    paced_until: Option<Instant>,
     /// Whether the socket has not yet accepted all of the last batch.
     is_blocked: bool,
     /// Whether the connection only waits for a silent server's replies.
@@ -115,6 +121,8 @@ impl Connection {
             groups: Groups::default(),
             resend: Vec::new(),
             refused: Vec::new(),
+            last_operations: now,
+            paced_until: None,
             is_blocked: false,
             is_suspended: false,
             last_activity: now,
@@ -146,6 +154,7 @@ impl Connection {
     pub fn poll_transmit(&mut self, now: Instant, output: &mut BytesMut) -> bool {
         debug_assert!(output.is_empty(), "a batch is built only after the previous one is written");
         self.is_blocked = false;
+        self.paced_until = None;
         if self.is_suspended {
             return false;
         }
@@ -293,11 +302,11 @@ impl Connection {
             return self.pipeline.earliest_deadline().unwrap_or(self.last_activity + NEVER);
         }
         let silence = self.silence_deadline();
-        // While the socket is full, the probe cannot be written, but queued operations can still time out.
-        let probe = (!self.is_blocked).then_some(self.next_probe);
+        // While the socket is full, no batch can be written, but queued operations can still time out.
+        let batch = earlier(Some(self.next_probe), self.paced_until).filter(|_| !self.is_blocked);
         let marker_task = self.marker_task_at.filter(|_| !self.is_blocked && self.votes.is_err());
         let deadline = earlier(self.backlog.earliest_deadline(), self.pipeline.earliest_deadline());
-        earlier(earlier(silence, deadline), earlier(probe, marker_task)).unwrap_or(self.next_probe)
+        earlier(earlier(silence, deadline), earlier(batch, marker_task)).unwrap_or(self.next_probe)
     }
 
     /// Ends the connection: makes the link reject operations, and casts a failure vote for each one that a lock command
@@ -335,6 +344,14 @@ impl Connection {
     /// Encodes the releases that previous connections left undelivered, or else queued operations. Returns `false` if
     /// the next batch has to wait for a reply.
     fn encode_operations(&mut self, now: Instant, output: &mut BytesMut) -> bool {
+        // The wait is bounded, since a path that has become longer looks like a queue too.
+        let next_batch = self.last_operations + self.window.batch_interval();
+        if now < next_batch && self.has_queued_batches(now) {
+            self.paced_until = Some(next_batch);
+            self.backlog.fill(|queue| self.link.inbox.take_queued(queue));
+            return false;
+        }
+
         let window = &mut self.window;
         let in_flight = self.pipeline.len();
         let undelivered = self.link.inbox.take_earlier_releases(|count| window.allowed(count, in_flight, now));
@@ -349,7 +366,24 @@ impl Connection {
         } else {
             self.encode_queued(now, output);
         }
+
+        if self.pipeline.len() > in_flight {
+            self.last_operations = now;
+        }
         !awaits_room
+    }
+
+    /// Whether operations should wait a little, so that more of them share a batch.
+    ///
+    /// A parallel server spends its time on batches, not on operations: each barrier waits for its threads. It also holds
+    /// replies back while it has more to run. So on a busy machine, a stream of small batches would pass for silence.
+    fn has_queued_batches(&self, now: Instant) -> bool {
+        if !self.peer.dialect.is_parallel || self.pipeline.batch_count() < QUEUED_BATCHES {
+            return false;
+        }
+
+        // On a long path, many batches are in flight without a queue.
+        self.pipeline.written_at().is_some_and(|(written, _)| now - written > self.window.prompt_rtt())
     }
 
     /// Encodes as many queued operations into `output` as the congestion window and the batch size limit allow.

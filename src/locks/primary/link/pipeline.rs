@@ -204,6 +204,11 @@ impl Pipeline {
         self.operations
     }
 
+    /// Returns the number of batches in flight.
+    pub(crate) fn batch_count(&self) -> usize {
+        self.batches.len()
+    }
+
     #[inline]
     pub(crate) fn push(&mut self, queued: Queued) {
         self.note_operations(1, queued.operation.exchange().reply_count(self.dialect), queued.deadline);

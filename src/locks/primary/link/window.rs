@@ -431,6 +431,16 @@ impl Window {
         in_thousandths(MIN_WINDOW).max(MIN_RATE * micros(rtt) / 1_000)
     }
 
+    /// Returns the longest round trip that shows no queue beyond the target, in either direction.
+    pub(crate) fn prompt_rtt(&self) -> Duration {
+        self.shortest_rtt.saturating_add(self.target_delay())
+    }
+
+    /// Returns how long operations may wait to share a batch.
+    pub(crate) fn batch_interval(&self) -> Duration {
+        (self.shortest_timeout() / QUEUE_FRACTION).min(*REPLY_DELAY.end())
+    }
+
     /// Returns the target round-trip time: the network round trip without queueing, plus the target queueing delay.
     pub(crate) fn target_rtt(&self) -> Duration {
         self.path_rtt + self.target_delay()
