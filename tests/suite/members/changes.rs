@@ -65,6 +65,8 @@ async fn max_ttl_ms_is_raised_while_the_proxies_run() {
         load.makes_progress().await;
         let raised = Proxy::start(PROXY, options).await;
         granted(&raised.command(&["RLOCK", ttl, ttl]).await);
+        // A grant needs only two of them, and `apply` would report its wait for the third.
+        voters(&raised, 3).await;
         assert_eq!(apply(&raised).await, (Some(0), "the configured primaries are the members of the set\n".into()));
         eventually(async || older.command(&["RLOCK", ttl, LONGEST]).await.is_null(), "the lock to be seen").await;
     }
