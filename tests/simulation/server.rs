@@ -80,6 +80,8 @@ pub(crate) struct Server {
     pub(crate) statistics: Statistics,
     pub(crate) is_clustered: bool,
     pub(crate) hides_limits: bool,
+    /// Whether a Dragonfly reports the fields of 2.2 instead of 1.40.
+    pub(crate) is_recent: bool,
     pub(crate) run: String,
     pub(crate) store: Store,
     /// The address and the run id of its master, if it is a replica.

@@ -283,6 +283,7 @@ impl World {
 fn server(setup: &Setup, member: usize, random: &mut Random) -> Server {
     let mut server = Server::default();
     (server.product, server.canary, server.hides_limits) = (setup.products[member], setup.canary, setup.hides_limits);
+    server.is_recent = setup.seed.is_multiple_of(2);
     server.file = Config::new(server.product, setup.disks[member], setup.eviction);
     server.is_clustered = matches!(setup.discovery[member], Discovery::Cluster | Discovery::OneShard);
     server.clock_offset = EPOCH + random.between(0, setup.clock_offset * 1_000);

@@ -59,11 +59,13 @@ impl Server {
             Product::Redis6 => show("redis_version", &"6.2.14"),
             Product::Redis7 => show("redis_version", &"7.0.15"),
             Product::Valkey9 => show("valkey_version", &"9.1.2"),
-            Product::Dragonfly(_) => show("dragonfly_version", &"df-v1.40.1"),
+            Product::Dragonfly(threads) => {
+                show("dragonfly_version", &if self.is_recent { "df-v2.2.3" } else { "df-v1.40.1" });
+                show("thread_count", &threads);
+            }
         }
-        match self.product {
-            Product::Dragonfly(threads) => show("thread_count", &threads),
-            _ => show("run_id", &self.run),
+        if self.is_recent || !self.is_dragonfly() {
+            show("run_id", &self.run);
         }
         show("uptime_in_seconds", &self.seconds().saturating_sub(self.started_s));
     }
@@ -83,6 +85,9 @@ impl Server {
     fn show_saves(&self, show: Show<'_>) {
         if self.is_dragonfly() {
             show("last_success_save", &self.saved_s);
+            if self.is_recent {
+                show("aof_enabled", &0);
+            }
             return show("saving", &0);
         }
         show("rdb_last_save_time", &self.saved_s);

@@ -46,6 +46,8 @@ impl Pair {
         let mut setup = Setup { products: [product; MEMBERS], ..Setup::default() };
         change(&mut setup);
         let mut world = World::new(setup);
+        let is_recent = info_field(info.as_bytes(), "run_id").is_some();
+        world.servers.iter_mut().for_each(|server| server.is_recent = is_recent);
         Self { connection: world.open(Connection::to(host)), world, real }
     }
 
