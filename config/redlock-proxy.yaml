@@ -125,7 +125,8 @@ primaries: # addresses, 1 to 9 of them
 # the default is twice that.
 #silence_timeout_ms: 1000 # milliseconds, 2 to 600000
 
-# Timeout for connecting to a primary. After a timeout, it doubles up to three times, and allows for the measured latency.
+# Timeout for connecting to a primary. After a timeout, it doubles up to three times, and allows for the measured
+# latency.
 #connect_timeout_ms: 1000 # milliseconds, 1 to 60000
 
 # Interval between health checks of each primary.

@@ -149,13 +149,17 @@ class Chart(unittest.TestCase):
 
     def test_a_release_of_the_previous_chart_upgrades_with_its_values(self):
         folder = Path(tempfile.mkdtemp())
-        archive = subprocess.check_output(["git", "archive", f"53166952:{CHART.relative_to(ROOT)}"], cwd=ROOT)
+        archive = subprocess.check_output(["git", "archive", f"3a8588d8:{CHART.relative_to(ROOT)}"], cwd=ROOT)
         subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
         # This is what `--reuse-values` renders.
         chart = shutil.copytree(CHART, Path(tempfile.mkdtemp()) / "chart")
         shutil.copy(folder / "values.yaml", chart)
         before = Release(DRAGONFLY, chart=folder).one("StatefulSet")["spec"]
-        for upgraded in [self.plain, Release(DRAGONFLY, chart=chart)]:
+
+        # The manual's first step keeps the primaries' image, until the last older proxy is gone.
+        image = before["template"]["spec"]["containers"][0]["image"]
+        by_the_manual = Release({"dragonfly": {**DRAGONFLY["dragonfly"], "image": image}})
+        for upgraded in [by_the_manual, Release(DRAGONFLY, chart=chart)]:
             self.assertEqual(upgraded.one("StatefulSet")["spec"], before)
             self.assertNotIn("trust_disk", upgraded.one("ConfigMap")["data"]["redlock-proxy.yaml"])
 
