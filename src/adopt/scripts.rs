@@ -23,9 +23,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt::{self, Write};
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use redlock_resp::{CommandError, Head, NextWord, Words, parse_integer as integer};
 
 use crate::hash_value::HashValue;
@@ -159,7 +160,7 @@ impl CachedScript {
 
 impl ScriptCache {
     fn find<T>(&self, digest: ScriptDigest, read: impl Fn(&CachedScript) -> T) -> Option<T> {
-        let cached = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let cached = self.0.read();
         let script = cached.scripts.get(&digest)?;
 
         // Threads that only read it do not contend for its cache line.
@@ -173,7 +174,7 @@ impl ScriptCache {
         let digest = ScriptDigest::of(text);
         if self.find(digest, |_| ()).is_none() {
             let script = CachedScript::new(digest, text);
-            self.0.write().unwrap_or_else(PoisonError::into_inner).add(digest, script);
+            self.0.write().add(digest, script);
         }
         digest
     }
@@ -210,7 +211,7 @@ impl ScriptTexts {
     pub fn lock_scripts(&self) -> Vec<Bytes> {
         let mut texts = Vec::new();
         for cache in [&self.loaded, &self.relayed] {
-            let cached = cache.0.read().unwrap_or_else(PoisonError::into_inner);
+            let cached = cache.0.read();
             let is_of_locks = |script: &&CachedScript| script.is_lock_code || script.parsed.0.get().is_some();
             let mut of_locks: Vec<_> = cached.scripts.values().filter(is_of_locks).collect();
             of_locks.sort_by_cached_key(|script| Reverse(script.last_use()));

@@ -7,10 +7,11 @@
 mod uses;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redlock_core::lock::Owner;
 use redlock_resp::{CommandError, Head, NextWord, Words, parse_integer};
 
@@ -111,7 +112,7 @@ pub struct RelayedCall<'a> {
 impl Survey {
     /// Returns the patterns, and whether further ones did not fit.
     pub fn patterns(&self, texts: &ScriptTexts) -> (BTreeMap<Vec<u8>, Surveyed>, bool) {
-        let mut patterns = self.lock().clone();
+        let mut patterns = self.patterns.lock().clone();
         for found in patterns.values_mut() {
             found.conclude(texts);
         }
@@ -151,7 +152,7 @@ impl Survey {
             return;
         }
 
-        let mut patterns = self.lock();
+        let mut patterns = self.patterns.lock();
         if keys.iter().all(|key| patterns.contains_key(&suggest(key)) || is_named_as_lock(key)) {
             return;
         }
@@ -173,7 +174,7 @@ impl Survey {
         if !is_noted || used == Use::Overwrite && spares_holder(words) {
             return;
         }
-        if let Some(found) = self.lock().get_mut(&suggest(&key)) {
+        if let Some(found) = self.patterns.lock().get_mut(&suggest(&key)) {
             found.uses.insert(used);
         }
     }
@@ -230,7 +231,7 @@ impl Survey {
         }
 
         let library = library(key, &words);
-        let is_listed = self.lock().contains_key(&suggest(key));
+        let is_listed = self.patterns.lock().contains_key(&suggest(key));
         if is_listed || judged.unseen.is_some() || library == Some("Redisson") || lock_word_in(key).is_some() {
             self.update(key, call, |found| {
                 found.calls += u64::from(calls);
@@ -242,7 +243,7 @@ impl Survey {
     fn update<T>(&self, key: &[u8], call: &RelayedCall<'_>, change: impl FnOnce(&mut Surveyed) -> T) -> Option<T> {
         let key = key.get(..SHOWN_BYTES).unwrap_or(key);
         let pattern = suggest(key);
-        let mut patterns = self.lock();
+        let mut patterns = self.patterns.lock();
         // Half of the capacity is kept for names that suggest a lock.
         if patterns.len() >= SURVEYED_PATTERNS / 2
             && !patterns.contains_key(&pattern)
@@ -257,10 +258,6 @@ impl Survey {
             found.databases.insert(call.database);
         }
         Some(change(found))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Surveyed>> {
-        self.patterns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -94,7 +94,7 @@ pub struct Coordinator {
     hints: Arc<Hints>,
     signs: WriterSigns,
     /// Where other proxies' messages about adoption go, with their senders.
-    inboxes: std::sync::Mutex<Vec<notices::Inbox>>,
+    inboxes: parking_lot::Mutex<Vec<notices::Inbox>>,
 }
 
 impl Coordinator {
@@ -132,7 +132,7 @@ impl Coordinator {
             stragglers: Stragglers::default(),
             permit_scans,
             hints: Arc::default(),
-            inboxes: std::sync::Mutex::default(),
+            inboxes: parking_lot::Mutex::default(),
             signs: WriterSigns::new(clock.now()),
         })
     }

@@ -6,7 +6,6 @@ mod apply;
 mod checks;
 mod key_scan;
 mod listener;
-mod predecessors;
 pub mod refill;
 mod sealing;
 mod view;

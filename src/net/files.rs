@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+pub(crate) use self::text::read_bounded;
 pub use self::text::{
     affects_layout, describe_invisible, escape_layout, is_invisible, parse_boolean, quote, read_text,
 };

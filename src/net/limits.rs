@@ -35,5 +35,7 @@ pub const NAME_RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub const CLUSTER_REPLY_BYTES: usize = 16 * 1024 * 1024;
 /// Largest configuration or password file that is read, in bytes.
 pub const CONFIG_FILE_BYTES: usize = 1024 * 1024;
+/// Largest PEM file that is read, in bytes. A bundle of all public authorities has about 250 KB.
+pub const PEM_FILE_BYTES: usize = 16 * 1024 * 1024;
 /// Delay before a host name's next address is tried in parallel (Happy Eyeballs, RFC 8305).
 pub const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);

@@ -5,8 +5,8 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{NAME_INTERVAL, NAME_RECHECK_INTERVAL, NAME_RECHECK_TIME};
@@ -91,7 +91,7 @@ impl NameWatch {
     }
 
     fn with<T>(&self, change: impl FnOnce(&mut Watched) -> T) -> T {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.0.lock())
     }
 }
 

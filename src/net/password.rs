@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
 
 use crate::files::{Reloadable, When, describe_invisible, is_invisible, quote, read_text};
 
@@ -50,7 +52,7 @@ impl Secret {
     /// Returns what its file held before the last change.
     pub fn previous(&self) -> Option<Self> {
         let Source::File(file) = self.source() else { return None };
-        file.previous.read().unwrap_or_else(PoisonError::into_inner).as_deref().map(|text| Self::new(text.to_owned()))
+        file.previous.read().as_deref().map(|text| Self::new(text.to_owned()))
     }
 
     /// Returns a warning if the password has a character that its author cannot see, such as a final newline.
@@ -61,11 +63,11 @@ impl Secret {
     /// Makes this password, in all clones, take its text from the same place as `other`.
     pub fn renew(&self, other: &Self) {
         let source = other.source();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = source;
+        *self.0.write() = source;
     }
 
     fn source(&self) -> Source {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 
@@ -124,7 +126,7 @@ impl PasswordFile {
     }
 
     fn password(&self) -> Arc<str> {
-        Arc::clone(&self.password.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.password.read())
     }
 }
 
@@ -136,12 +138,12 @@ impl Reloadable for PasswordFile {
         }
         let read = first_line(&self.path);
         let error = read.as_ref().err().cloned();
-        let previous = std::mem::replace(&mut *self.error.lock().unwrap_or_else(PoisonError::into_inner), error);
+        let previous = std::mem::replace(&mut *self.error.lock(), error);
         match read {
             Ok(password) if password != self.password() => {
                 let warning = stray_character(&password);
-                *self.previous.write().unwrap_or_else(PoisonError::into_inner) = Some(self.password());
-                *self.password.write().unwrap_or_else(PoisonError::into_inner) = password;
+                *self.previous.write() = Some(self.password());
+                *self.password.write() = password;
                 tracing::info!(target: LOG_TARGET, file = self.path, "password reloaded; it applies to new connections");
                 if let Some(warning) = warning {
                     tracing::warn!(target: LOG_TARGET, file = self.path, "the password {warning}");

@@ -14,11 +14,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -44,7 +44,7 @@ static LOOKUPS: Mutex<Vec<(Name, Lookup)>> = Mutex::new(Vec::new());
 /// Returns the addresses of `host`. The lookup goes on if the future is dropped.
 pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let name = (host.to_owned(), port);
-    if let Some(answer) = slow_answers().get_mut(&name).filter(|it| it.received.elapsed() < SLOW_ANSWER_LIFETIME) {
+    if let Some(answer) = SLOW_ANSWERS.lock().get_mut(&name).filter(|it| it.received.elapsed() < SLOW_ANSWER_LIFETIME) {
         if answer.refreshed.elapsed() >= NAME_INTERVAL {
             answer.refreshed = Instant::now();
             let _ = start_or_join(name);
@@ -84,7 +84,7 @@ pub async fn resolve_ahead<'a>(addresses: impl IntoIterator<Item = &'a Address>,
 
 /// Starts a lookup, or returns the latest one if the name is at its limit.
 fn start_or_join(name: Name) -> io::Result<Lookup> {
-    let mut lookups = LOOKUPS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut lookups = LOOKUPS.lock();
     lookups.retain(|(_, lookup)| lookup.borrow().is_none());
     if let Some((_, latest)) = lookups.iter().filter(|(other, _)| *other == name).nth(LOOKUPS_PER_NAME - 1) {
         return Ok(latest.clone());
@@ -101,15 +101,11 @@ fn start_or_join(name: Name) -> io::Result<Lookup> {
 fn look_up(name: Name) -> io::Result<Vec<SocketAddr>> {
     let began = Instant::now();
     let addresses: Vec<_> = name.to_socket_addrs()?.collect();
-    let mut answers = slow_answers();
+    let mut answers = SLOW_ANSWERS.lock();
     let received = Instant::now();
     answers.retain(|other, answer| *other != name && answer.received.elapsed() < SLOW_ANSWER_LIFETIME);
     if received - began >= SLOW_LOOKUP {
         answers.insert(name, SlowAnswer { addresses: addresses.clone(), received, refreshed: received });
     }
     Ok(addresses)
-}
-
-fn slow_answers() -> MutexGuard<'static, BTreeMap<Name, SlowAnswer>> {
-    SLOW_ANSWERS.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,9 +3,10 @@
 
 use std::io;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redlock_resp::{Answer, info_field};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -127,7 +128,7 @@ pub struct FailureLog(Mutex<Vec<Address>>);
 impl FailureLog {
     /// Takes the outcome of a query.
     pub fn note(&self, sentinel: &Address, service: &str, error: Option<&Error>) {
-        let mut failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failing = self.0.lock();
         match (error, failing.contains(sentinel)) {
             (Some(error), false) => {
                 tracing::warn!(target: LOG_TARGET, service, %error, "a sentinel does not report the master");

@@ -19,10 +19,11 @@ mod verifiers;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use encoding_rs::UTF_8;
+use parking_lot::Mutex;
 use redlock_resp::ReplyError;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -35,7 +36,8 @@ pub use self::expiry::{Certificate, Period};
 pub use self::fields::{FieldValue, TlsFields};
 use self::verifiers::{NoVerifier, Pinning};
 use crate::Address;
-use crate::files::{Reloadable, When};
+use crate::files::{Reloadable, When, read_bounded};
+use crate::limits::PEM_FILE_BYTES;
 
 const LOG_TARGET: &str = "redlock_proxy::tls";
 
@@ -111,7 +113,7 @@ impl<F: Files> Tls<F> {
     ///
     /// Fails if the files cannot be loaded and have never been loaded successfully.
     pub fn parts(&self) -> Result<Arc<F::Parts>, FileError> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         match &last.parts {
             Some(parts) => Ok(Arc::clone(parts)),
             None => self.read(&mut last),
@@ -126,7 +128,7 @@ impl<F: Files> Tls<F> {
     pub fn renew(&self, when: When) -> Result<bool, FileError> {
         // Stat the files before taking the lock, because a file system can be slow.
         let stamps = self.stamps();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if when == When::Changed && last.stamps == stamps {
             return Ok(false);
         }
@@ -287,9 +289,23 @@ impl Files for ServerFiles {
 /// The advice for a file in which the PEM parser finds nothing.
 const NOT_PEM: &str = "Convert DER or PKCS #12 with openssl, and save text as UTF-8";
 
+/// The labels of PEM sections that have certificates in another form, each with the command that converts it.
+const OTHER_CERTIFICATE_SECTIONS: [(&str, &str); 3] =
+    [("TRUSTED CERTIFICATE", "x509"), ("X509 CERTIFICATE", "x509"), ("PKCS7", "pkcs7 -print_certs")];
+
 /// Reads the certificates in a PEM file.
 fn certificates(field: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = read(field, path)?;
+
+    // The parser skips such sections. Taking their certificates could trust one that OpenSSL's settings there reject.
+    for (label, command) in OTHER_CERTIFICATE_SECTIONS {
+        let start = format!("-----BEGIN {label}-----");
+        if let Some(index) = text.lines().position(|line| line.split('\r').any(|it| it.starts_with(&start))) {
+            let reason = format!("has a `{label}` section in line {}; convert it with `openssl {command}`", index + 1);
+            return Err(file_error(field, path, reason));
+        }
+    }
+
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let reason = match certificates {
         Ok(certificates) if !certificates.is_empty() => return Ok(certificates),
@@ -312,8 +328,7 @@ fn malformed(error: &pem::Error) -> &'static str {
 
 /// Reads a PEM file. Malformed text is no error, since the comments around the sections may be in any encoding.
 fn read(field: &'static str, path: &Path) -> Result<String, FileError> {
-    let bytes =
-        std::fs::read(path).map_err(|error| file_error(field, path, format_args!("cannot be read: {error}")))?;
+    let bytes = read_bounded(path, PEM_FILE_BYTES).map_err(|reason| file_error(field, path, reason))?;
     let (text, ..) = UTF_8.decode(&bytes);
 
     // The parser would silently skip such sections, and so drop a part of a chain or a bundle.

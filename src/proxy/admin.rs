@@ -15,7 +15,7 @@ mod metrics;
 mod state;
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt;
 use http_body_util::Full;
@@ -28,6 +28,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use redlock_core::lock::Moment;
 use redlock_locks::primary::PrimaryState;
 use redlock_net::{Listener, Peer, Socket};
@@ -101,12 +102,8 @@ impl Admin {
         loop {
             sleep(HISTORY_INTERVAL).await;
             let observation = Observation::of(&self.service);
-            self.history().record(observation);
+            self.history.lock().record(observation);
         }
-    }
-
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Serves one request. With keep-alive, open status pages would occupy all slots, and health checks would fail.
@@ -176,7 +173,7 @@ impl Admin {
         }
 
         let reason = self.why_not_ready(now);
-        let state = state::state(&self.service, &self.history(), reason.as_deref());
+        let state = state::state(&self.service, &self.history.lock(), reason.as_deref());
         answer(StatusCode::OK, "application/json", state.to_string())
     }
 

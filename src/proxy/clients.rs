@@ -6,12 +6,13 @@
 
 use std::fmt::Write;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use bytes::Bytes;
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use redlock_core::lock::Moment;
 use redlock_locks::coordinator::{Identify, Identity};
 use redlock_resp::Version;
@@ -111,7 +112,7 @@ impl Clients {
 
     /// Wakes the task of every connected client, so that it notices a change of the configuration.
     pub fn wake_all(&self) {
-        self.connected.iter().filter_map(|client| client.waker().clone()).for_each(Waker::wake);
+        self.connected.iter().filter_map(|client| client.waker.lock().clone()).for_each(Waker::wake);
     }
 }
 
@@ -133,7 +134,7 @@ impl Client {
 
     /// Registers the waker of the client's task, for [`Clients::wake_all`]. It stays registered after a wake-up.
     pub fn set_waker(&self, waker: &Waker) {
-        *self.waker() = Some(waker.clone());
+        *self.waker.lock() = Some(waker.clone());
     }
 
     /// Records that a request was read at `now`, which resets the idle time.
@@ -143,12 +144,12 @@ impl Client {
 
     /// Returns a copy of the client's name, library and protocol version.
     pub fn details(&self) -> ClientDetails {
-        self.lock().clone()
+        self.details.lock().clone()
     }
 
     /// Applies `change` to the client's name, library and protocol version.
     pub fn update(&self, change: impl FnOnce(&mut ClientDetails)) {
-        change(&mut self.lock());
+        change(&mut self.details.lock());
     }
 
     /// Formats the client's `CLIENT LIST` line, without a line ending. Omits Redis fields that have no meaning here.
@@ -169,16 +170,6 @@ impl Client {
             text(&details.library_version),
         );
         line
-    }
-
-    /// Locks the mutex around the client's name, library and protocol version. Poisoning is ignored, since these have
-    /// no invariant that a panic could break.
-    fn lock(&self) -> MutexGuard<'_, ClientDetails> {
-        self.details.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn waker(&self) -> MutexGuard<'_, Option<Waker>> {
-        self.waker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

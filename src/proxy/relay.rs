@@ -27,10 +27,11 @@ mod status;
 
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use redlock_metrics::counters::Counters;
 use redlock_net::sentinel::FailureLog;
 use tokio::io::Interest;
@@ -601,7 +602,7 @@ impl Upstreams {
 
 impl Authenticator for Upstreams {
     fn why_clients_are_unverified(&self) -> Option<String> {
-        let last_error = self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_error = self.health.last_error.lock();
         match (self.auth_requirement(), &*last_error) {
             (AuthRequirement::NoPassword, _) | (AuthRequirement::Password | AuthRequirement::NamedUser, None) => None,
             // A client brings the password that the health check lacks.
@@ -653,20 +654,20 @@ struct UpstreamHealth {
 impl UpstreamHealth {
     /// Records that the server has replied.
     fn record_success(&self) {
-        *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last_failure.lock() = None;
+        *self.last_error.lock() = None;
         self.is_up.store(true, Ordering::Relaxed);
         self.is_confirmed.store(true, Ordering::Release);
     }
 
     fn record_failure(&self, error: &OpenError) {
         if error.will_recur() {
-            *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), error.clone()));
+            *self.last_failure.lock() = Some((Instant::now(), error.clone()));
         }
         if error.requires_password() {
             self.set_auth_requirement(AuthRequirement::Password);
         }
-        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone());
+        *self.last_error.lock() = Some(error.clone());
         self.is_up.store(false, Ordering::Relaxed);
         self.is_confirmed.store(false, Ordering::Relaxed);
     }
@@ -695,7 +696,7 @@ impl UpstreamHealth {
     /// Returns the error of the last attempt to connect that timed out or was turned away, if that was less than
     /// `within` ago and the server has not replied since.
     fn failure_within(&self, within: Duration) -> Option<OpenError> {
-        let last_failure = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_failure = self.last_failure.lock();
         last_failure.as_ref().filter(|(at, _)| at.elapsed() < within).map(|(_, error)| error.clone())
     }
 

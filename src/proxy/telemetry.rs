@@ -12,10 +12,11 @@
 use std::io::{
     IsTerminal, Write, {self},
 };
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use redlock_locks::coordinator::HISTORY_TARGET;
 pub use redlock_locks::log::{NOTICE, text};
 use redlock_metrics::counters::Counter;
@@ -161,8 +162,7 @@ impl LogWriter {
     /// Waits up to `timeout` for everything logged so far to be written. Returns `false` on timeout.
     fn flush(&self, timeout: Duration) -> bool {
         let busy = |state: &mut LogBuffer| state.writing || !state.waiting.is_empty() || state.dropped > 0;
-        let waited = self.shared.changed.wait_timeout_while(self.shared.lock(), timeout, busy);
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        !self.shared.changed.wait_while_for(&mut self.shared.state.lock(), busy, timeout).timed_out()
     }
 }
 
@@ -190,7 +190,7 @@ impl Write for &LogLines {
     /// Appends `line` to the log buffer, or drops it if it does not fit. `tracing-subscriber` passes a whole event per
     /// call, so no line is truncated.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if line.len() > self.shared.capacity.saturating_sub(state.waiting.len()) {
             state.dropped += 1;
             DROPPED_LINES.increment();
@@ -225,18 +225,13 @@ struct LogBuffer {
 }
 
 impl Shared {
-    /// Locks the log buffer, ignoring poisoning: every update is a single assignment or append, so a panic cannot leave
-    /// the state inconsistent.
-    fn lock(&self) -> MutexGuard<'_, LogBuffer> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The log thread's loop. Runs until the process exits.
     fn write_to(&self, mut sink: impl Write, on_dropped: impl Fn(u64)) {
         let mut lines = Vec::new();
         loop {
             let idle = |state: &mut LogBuffer| state.waiting.is_empty() && state.dropped == 0;
-            let mut state = self.changed.wait_while(self.lock(), idle).unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
+            self.changed.wait_while(&mut state, idle);
             let dropped = std::mem::take(&mut state.dropped);
             std::mem::swap(&mut state.waiting, &mut lines);
             state.writing = true;
@@ -248,15 +243,15 @@ impl Shared {
             if dropped > 0 {
                 on_dropped(dropped);
             }
-            self.lock().writing = false;
+            self.state.lock().writing = false;
             self.changed.notify_all();
         }
     }
 }
 
 /// Rate-limits a log message. Returns whether `LOG_INTERVAL` has passed since `logged`, and if so, sets that to now.
-pub(crate) fn may_log(logged: &std::sync::Mutex<Option<std::time::Instant>>) -> bool {
-    let mut logged = logged.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+pub(crate) fn may_log(logged: &parking_lot::Mutex<Option<std::time::Instant>>) -> bool {
+    let mut logged = logged.lock();
     let is_due = logged.is_none_or(|at| at.elapsed() >= crate::limits::LOG_INTERVAL);
     if is_due {
         *logged = Some(std::time::Instant::now());

@@ -57,7 +57,7 @@ async fn a_handshake_takes_few_round_trips() {
 /// Counts the proxy's lock connections (links) to `server`, recognized by their name in `CLIENT LIST`.
 async fn links_of(server: &Server) -> usize {
     let list = server.command(&["CLIENT", "LIST"]).await.text();
-    list.lines().filter(|line| line.contains(" name=redlock-proxy/5 ")).count()
+    list.lines().filter(|line| line.contains(" name=redlock-proxy ")).count()
 }
 
 #[tokio::test]

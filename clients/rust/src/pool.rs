@@ -14,9 +14,10 @@ mod spares;
 use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use redis::{Cmd, Value};
 use tokio::sync::OnceCell;
 use tracing::subscriber::NoSubscriber;
@@ -70,7 +71,7 @@ impl Pool {
     }
 
     pub(crate) fn session(self: &Arc<Self>) -> Session<Arc<Self>> {
-        Session::new(Arc::clone(self), lock(&self.health).rotation)
+        Session::new(Arc::clone(self), self.health.lock().rotation)
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
@@ -78,7 +79,7 @@ impl Pool {
     }
 
     pub(crate) fn last_error(&self) -> Option<String> {
-        lock(&self.health).last_error.clone()
+        self.health.lock().last_error.clone()
     }
 
     /// Records a transient error. New sessions avoid the proxy, since a short wait may end before it has tried all.
@@ -87,7 +88,7 @@ impl Pool {
         failed.log(RETRIED, error);
         self.pass_over(proxy);
 
-        let mut health = lock(&self.health);
+        let mut health = self.health.lock();
         health.last_error = Some(health.causes.explain(proxy, &failed.endpoint.address().to_string(), error));
 
         // While no connection can be opened, the spares are all the more useful.
@@ -124,7 +125,7 @@ impl Pool {
     }
 
     fn pass_over(&self, proxy: usize) {
-        let mut health = lock(&self.health);
+        let mut health = self.health.lock();
         if health.rotation.current() == proxy {
             health.rotation.advance();
             health.rotation.stay();
@@ -132,7 +133,7 @@ impl Pool {
     }
 
     fn on_success(&self, proxy: usize) {
-        let mut health = lock(&self.health);
+        let mut health = self.health.lock();
         health.last_error = None;
         health.causes.clear();
         health.rotation.settle(proxy);
@@ -281,7 +282,7 @@ fn is_unknown(reply: &Value) -> bool {
 
 /// Returns true at most once in each `interval`.
 fn is_due(next: &Mutex<Moment>, interval: Duration) -> bool {
-    let mut next = lock(next);
+    let mut next = next.lock();
     let is_due = next.has_passed();
     if is_due {
         *next = Moment::now().after(interval);
@@ -307,7 +308,7 @@ impl Lane {
         timeout: Duration,
     ) -> Result<Value, RequestError> {
         let (dial, connect_timeout) = {
-            let mut dials = lock(&self.dials);
+            let mut dials = self.dials.lock();
             dials.replace_failed();
             (Arc::clone(&dials.current), if dials.is_on_trial() { timeout.min(TIMEOUT) } else { timeout })
         };
@@ -316,7 +317,7 @@ impl Lane {
             Err(error) => Err(error.clone()),
         };
 
-        let mut dials = lock(&self.dials);
+        let mut dials = self.dials.lock();
         if Arc::ptr_eq(&dial, &dials.current) {
             match &reply {
                 Ok(reply) if is_unknown(reply) => dials.on_cut_off(),
@@ -377,9 +378,4 @@ impl Dials {
         self.next_trial = Some(Moment::now().after(TRIAL_PAUSE));
         Some(previous)
     }
-}
-
-/// Ignores poisoning: no critical section here leaves its data inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

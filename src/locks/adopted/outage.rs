@@ -2,10 +2,11 @@
 //!
 //! Such a command *yields*: it fails early. If it is a release, it goes on in the background.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use xxhash_rust::xxh64::xxh64;
 
@@ -44,7 +45,7 @@ impl AdoptedLocks {
     fn check_outage(&self) -> Option<Moment> {
         let quorum = self.coordinator.quorum();
         let voting = self.coordinator.nodes(quorum).filter(|(_, node)| node.round_trip().is_some()).count();
-        let mut since = self.outage.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.outage.since.lock();
         *since = (voting < quorum.needed()).then(|| since.unwrap_or_else(|| self.coordinator.clock().now()));
         *since
     }

@@ -1,8 +1,9 @@
 //! A bounded cache by lock name, whose entries expire. No lock is less safe for a missing entry.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::limits::{ADOPTED_CACHED, ADOPTED_CACHED_BYTES};
 use crate::lock::{AdoptedRecord, Moment, Resource};
@@ -37,11 +38,11 @@ impl<T: Entry> Recent<T> {
 
     /// Also returns when the entry was inserted.
     pub(super) fn find_dated(&self, resource: &Resource, now: Moment) -> Option<(T, Moment)> {
-        self.lock().by_name.get(resource).filter(|(entry, _)| now < entry.expires()).cloned()
+        self.0.lock().by_name.get(resource).filter(|(entry, _)| now < entry.expires()).cloned()
     }
 
     pub(super) fn insert(&self, resource: &Resource, entry: T, now: Moment) {
-        let Entries { by_name, next_sweep } = &mut *self.lock();
+        let Entries { by_name, next_sweep } = &mut *self.0.lock();
         if next_sweep.is_none_or(|due| due <= now) {
             by_name.retain(|_, (entry, _)| now < entry.expires());
             *next_sweep = Some(now.after(SWEEP_INTERVAL));
@@ -55,7 +56,7 @@ impl<T: Entry> Recent<T> {
 
     /// Changes the entry if it has the grant and the version of `record`.
     pub(super) fn update(&self, resource: &Resource, record: &AdoptedRecord, change: impl FnOnce(&mut T)) {
-        if let Some((entry, _)) = self.lock().by_name.get_mut(resource)
+        if let Some((entry, _)) = self.0.lock().by_name.get_mut(resource)
             && entry.record().version_id() == record.version_id()
         {
             change(entry);
@@ -64,12 +65,8 @@ impl<T: Entry> Recent<T> {
 
     /// Removes the entry if it has the grant of `record`.
     pub(super) fn remove(&self, resource: &Resource, record: &AdoptedRecord) -> Option<T> {
-        let by_name = &mut self.lock().by_name;
+        let by_name = &mut self.0.lock().by_name;
         by_name.get(resource).filter(|(entry, _)| entry.record().grant() == record.grant())?;
         by_name.remove(resource).map(|(entry, _)| entry)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Entries<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

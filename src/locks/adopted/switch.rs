@@ -1,10 +1,7 @@
 //! Keeps the switch of a pending pattern on the primaries.
 //!
-//! A switch is a pair of [`WatchCounter`]s, and is set while `watched` is ahead of `changed`. So refills of any version
+//! A switch is a pair of [`WatchCounter`]s, and is set while `watched` is ahead of `changed`. So refills
 //! restore it, and a primary that has missed its clearing cannot bring it back.
-//!
-//! 0.9.0 also stored `1` under `redlock-proxy:switch:<pattern>` on the upstream, without an expiry. That key is not
-//! used.
 
 use std::time::Duration;
 

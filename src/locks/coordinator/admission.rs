@@ -25,10 +25,11 @@ use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, Hash};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -95,16 +96,11 @@ impl Admission {
     }
 
     fn change<R>(&self, change: impl FnOnce(&mut Scheduler<oneshot::Sender<bool>>) -> R) -> R {
-        let mut order = self.lock();
+        let mut order = self.order.lock();
         let result = change(&mut order);
         self.waiting.store(order.len(), Ordering::Release);
         self.counters.busy_waiting.set(order.len() as u64);
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Scheduler<oneshot::Sender<bool>>> {
-        // Nothing that runs under this lock panics.
-        self.order.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

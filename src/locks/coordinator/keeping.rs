@@ -19,10 +19,10 @@ mod restart;
 mod strays;
 
 use std::sync::Arc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dashmap::{DashMap, DashSet};
+use parking_lot::Mutex;
 
 use self::leases::BoundLock;
 use self::leases::Leases;

@@ -8,7 +8,6 @@
 //! Otherwise it would reclaim the lock after a data loss.
 
 use std::sync::Arc;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,11 +40,11 @@ impl Coordinator {
 
     /// Passes such messages to `inbox`, with their senders, if they are wanted and it is not full.
     pub fn hear_proxies(&self, inbox: mpsc::Sender<(u64, Bytes)>, is_wanted: fn(&[u8]) -> bool) {
-        self.inboxes.lock().unwrap_or_else(PoisonError::into_inner).push(Inbox { sender: inbox, is_wanted });
+        self.inboxes.lock().push(Inbox { sender: inbox, is_wanted });
     }
 
     pub(super) fn deliver_message(&self, sender: u64, message: &Bytes) {
-        let inboxes = self.inboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        let inboxes = self.inboxes.lock();
         for inbox in inboxes.iter().filter(|inbox| (inbox.is_wanted)(message)) {
             let _ = inbox.sender.try_send((sender, message.clone()));
         }

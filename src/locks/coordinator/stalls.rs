@@ -3,8 +3,9 @@
 //! Requests wait in its sockets meanwhile, so one that is read just afterwards may be as old as the stall. Its client may
 //! have given up long ago, and have repeated it through another proxy.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::{ClientPresence, Coordinator};
 use crate::lock::Moment;
@@ -35,7 +36,7 @@ struct Stall {
 
 impl Stalls {
     pub(crate) fn beat(&self, now: Moment) {
-        let mut beats = self.lock();
+        let mut beats = self.0.lock();
         if let Some(stall) = beats.stall.as_mut().filter(|stall| stall.ended.is_none()) {
             stall.beats_left -= 1;
             stall.ended = (stall.beats_left == 0).then_some(now);
@@ -47,17 +48,13 @@ impl Stalls {
 
     /// Returns the earliest arrival of a request that was read at `read_at`, if a stall may have delayed it.
     pub(crate) fn arrival(&self, read_at: Moment, now: Moment) -> Option<Moment> {
-        let stall = self.lock().latest_stall(now)?;
+        let stall = self.0.lock().latest_stall(now)?;
         stall.ended.is_none_or(|ended| read_at < ended).then(|| stall.began.min(read_at))
     }
 
     /// Returns when this process last resumed after a stall.
     pub(crate) fn resumed(&self, now: Moment) -> Option<Moment> {
-        self.lock().latest_stall(now).map(|stall| stall.resumed)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Heartbeats> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().latest_stall(now).map(|stall| stall.resumed)
     }
 }
 

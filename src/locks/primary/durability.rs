@@ -1,10 +1,9 @@
 //! Reads whether a server syncs each write to disk before it replies.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use crate::net::discovery::MAY_READ_CONFIG;
 use crate::primary::NoVoteReason;
-use crate::primary::discovery::locator::locked;
 use crate::primary::link::wire::Wire;
 use crate::protocol::{Answer, info_field};
 
@@ -21,13 +20,13 @@ pub(crate) enum Flaw {
 
 impl Durability {
     pub(crate) fn flaw(&self) -> Option<Flaw> {
-        *locked(&self.0)
+        *self.0.lock()
     }
 
     /// `info` is the server's reply to `INFO`.
     pub(crate) async fn update(&self, wire: &mut Wire, info: &[u8]) -> Result<(), NoVoteReason> {
         let flaw = find_flaw(wire, info).await?;
-        *locked(&self.0) = flaw;
+        *self.0.lock() = flaw;
         Ok(())
     }
 }

@@ -1,11 +1,12 @@
 //! Shares [`Membership`] between a proxy's tasks: the state machine behind a mutex, lock-free copies of the results
 //! that every command needs, and the parsing of its probes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::counters::Counters;
@@ -15,7 +16,6 @@ use crate::lock::{Moment, NodeId, Quorum, Ttl};
 use crate::log::NOTICE;
 use crate::net::names;
 use crate::primary::NoVoteReason;
-use crate::primary::discovery::locator::locked;
 use crate::primary::link::pipeline::TailAnswers;
 use crate::primary::members::{ClockReading, Epoch, Evictions, MarkerTask, MemberRules, Membership, Name, Observation};
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
@@ -136,7 +136,7 @@ impl SharedMembers {
 
     /// Registers `wake` to be notified whenever the membership state changes.
     pub(crate) fn wakes(&self, wake: Arc<Notify>) {
-        locked(&self.wakes).push(wake);
+        self.wakes.lock().push(wake);
     }
 
     pub(crate) fn subscribe(&self) -> Arc<Notify> {
@@ -181,7 +181,7 @@ impl SharedMembers {
     }
 
     fn log_standings(&self, known: &Membership) {
-        let mut logged = locked(&self.standings);
+        let mut logged = self.standings.lock();
         for (from, (member, to)) in logged.iter_mut().zip(known.standings()).filter(|(from, (_, to))| *from != to) {
             tracing::debug!(target: LOG_TARGET, %member, from, to, "new standing");
             *from = to;
@@ -189,12 +189,12 @@ impl SharedMembers {
     }
 
     pub(crate) fn read<R>(&self, read: impl FnOnce(&Membership) -> R) -> R {
-        read(&locked(&self.known))
+        read(&self.known.lock())
     }
 
     /// Runs `change`. If the state has changed, updates the lock-free copies, and then wakes the links.
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut Membership) -> R) -> R {
-        let mut known = locked(&self.known);
+        let mut known = self.known.lock();
         let before = known.quarantines();
         let stored = known.stored_max_ttl();
         let result = change(&mut known);
@@ -219,7 +219,7 @@ impl SharedMembers {
             }
             self.revision.fetch_add(1, Ordering::Release);
             drop(known);
-            locked(&self.wakes).iter().for_each(|wake| wake.notify_one());
+            self.wakes.lock().iter().for_each(|wake| wake.notify_one());
         }
         result
     }

@@ -2,9 +2,11 @@
 
 pub(super) mod logged;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{array, fmt};
+
+use parking_lot::Mutex;
 
 use super::members::OtherKind;
 use super::{NoVoteReason, QuarantineReason, WallClock};
@@ -272,7 +274,7 @@ impl Status {
     }
 
     fn with<R>(&self, change: impl FnOnce(&mut LinkDetails) -> R) -> R {
-        change(&mut self.seen.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.seen.lock())
     }
 }
 

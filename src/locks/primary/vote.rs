@@ -4,9 +4,11 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::NoVoteReason;
 use super::operation::{Cancelled, PaxosStateVote};
@@ -429,18 +431,13 @@ impl<S> Watched<S> {
         Self { inner: Mutex::new((state, None)) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, (S, Option<Waker>)> {
-        // No code under this mutex panics. If it did, the state would still be usable, so poisoning is ignored.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn with<R>(&self, change: impl FnOnce(&mut S) -> R) -> R {
-        change(&mut self.lock().0)
+        change(&mut self.inner.lock().0)
     }
 
     /// Updates the state. `change` returns whether to wake the waiting task, and any work to do before that.
     pub(crate) fn change(&self, change: impl FnOnce(&mut S) -> (bool, Option<FollowUp>)) {
-        let mut guard = self.lock();
+        let mut guard = self.inner.lock();
         let (is_ready, follow_up) = change(&mut guard.0);
         let waker = if is_ready { guard.1.take() } else { None };
         drop(guard);
@@ -461,7 +458,7 @@ impl<S> Watched<S> {
     /// Calls `ready` on the shared state and returns its result. If that is `None`, registers `waker` to be woken by
     /// the next update that requests a wake-up.
     pub(crate) fn poll<R>(&self, waker: &Waker, ready: impl FnOnce(&mut S) -> Option<R>) -> Option<R> {
-        let mut guard = self.lock();
+        let mut guard = self.inner.lock();
         let found = ready(&mut guard.0);
         if found.is_none() {
             match &mut guard.1 {

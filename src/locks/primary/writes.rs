@@ -2,11 +2,11 @@
 //!
 //! Such a primary is reported as down. Its links stay open, since a full server can still extend and release locks.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use crate::lock::Moment;
 use crate::primary::NoVoteReason;
-use crate::primary::discovery::locator::{Locator, locked};
+use crate::primary::discovery::locator::Locator;
 use crate::primary::members::OtherKind;
 use crate::primary::reason::classify;
 use crate::protocol::Answer;
@@ -19,17 +19,17 @@ pub(crate) struct WriteRefusal(Mutex<Option<(String, Moment)>>);
 
 impl WriteRefusal {
     pub(crate) fn get(&self) -> Option<(String, Moment)> {
-        locked(&self.0).clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn clear(&self) {
-        *locked(&self.0) = None;
+        *self.0.lock() = None;
     }
 
     /// Handles the reply to a probe's write.
     pub(crate) fn record(&self, reply: &Answer, primary: &Locator, now: Moment) {
         let reason = if let Answer::Error(error) = reply { describe(&classify(error)) } else { None };
-        let mut refusal = locked(&self.0);
+        let mut refusal = self.0.lock();
         if refusal.as_ref().map(|(known, _)| known) == reason.as_ref() {
             return;
         }

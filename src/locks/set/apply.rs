@@ -221,13 +221,8 @@ impl Primaries {
 
     /// `RPRIMARIES LOWER`: takes the first step of lowering `max_ttl_ms`. The proxies take the second by themselves.
     pub async fn lower_max_ttl(&self) -> Applied {
-        let predecessor = self.find_predecessor().await;
         let begun = self.with_members(|known| match known.max_ttl_excess(self.now()) {
             None => Ok(Applied::Lowered),
-            Some(_) if predecessor.is_some() => {
-                let address = predecessor.unwrap_or_default();
-                Err(format!("a proxy or `run --primary` job of 0.9.0 is connected from {address}: upgrade it first"))
-            }
             Some(excess) if excess.is_lowering || known.lower_max_ttl() => Ok(Applied::Lowering(excess)),
             Some(_) => Err("all members must vote first: see `redlock-proxy primaries`".to_owned()),
         });

@@ -65,11 +65,11 @@ use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::mem::discriminant;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join4};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 pub(crate) use self::census::Census;
@@ -92,7 +92,6 @@ use crate::lock::{
     AdoptedRecord, DeleteReason, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX,
     Resource, SafetyBounds,
 };
-use crate::primary::discovery::locator::locked;
 use crate::primary::members::{Members, Promise, RefillKind};
 use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY, TOMBSTONE};
 use crate::primary::{Marker, NoVoteReason, RefillOrder};
@@ -788,7 +787,7 @@ impl Attempt<'_> {
         self.check_order()?;
         let now = clock.now();
         {
-            let mut next_claim = locked(&self.next_claim);
+            let mut next_claim = self.next_claim.lock();
             if now < *next_claim {
                 return Ok(());
             }

@@ -10,16 +10,16 @@
 mod settings;
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use redis::InfoDict;
 use tokio::time::{sleep, timeout};
 
 use crate::clock::Clock;
 use crate::limits::{RECONNECT_FIRST, REFILL_REPLY_BYTES, SEAL_INTERVAL_MAX, SEAL_SAVE_TIMEOUT};
-use crate::primary::discovery::locator::locked;
 use crate::primary::durability::Config;
 use crate::primary::link::Settings;
 use crate::primary::link::barrier::BARRIER;
@@ -85,7 +85,7 @@ impl Sealer {
 
     /// Returns the finding of the latest check, or `None` without `trust_disk`.
     pub(super) fn trust(&self) -> Option<DiskTrust> {
-        self.trusts_disk.then(|| locked(&self.trust).clone())
+        self.trusts_disk.then(|| self.trust.lock().clone())
     }
 
     /// Checks the seal periodically, and whenever the marker changes. Never returns.
@@ -99,7 +99,7 @@ impl Sealer {
             let is_due =
                 self.members.read(|known| known.epoch_of(node).is_some() && (self.may_seal() || known.has_seal(node)));
             if !is_due {
-                *locked(&self.wire) = None;
+                *self.wire.lock() = None;
                 changed.notified().await;
                 continue;
             }
@@ -234,7 +234,7 @@ impl Sealer {
     /// Sends `count` encoded commands, and returns their replies. Only a failure may lead the next call to another server.
     async fn exchange(&self, commands: BytesMut, count: usize, limit: Duration) -> Result<Vec<Answer>, NoVoteReason> {
         let exchange = async {
-            let open = locked(&self.wire).take();
+            let open = self.wire.lock().take();
             let mut wire = match open {
                 Some(wire) => wire,
                 None => Wire::connect(&self.settings).await?,
@@ -242,7 +242,7 @@ impl Sealer {
             wire.limit_answers(REFILL_REPLY_BYTES);
             wire.output.extend_from_slice(&commands);
             let answers = wire.answers(count).await?;
-            *locked(&self.wire) = Some(wire);
+            *self.wire.lock() = Some(wire);
             Ok(answers)
         };
         timeout(limit, exchange).await.unwrap_or(Err(NoVoteReason::TimedOut(limit)))
@@ -257,7 +257,7 @@ impl Sealer {
     }
 
     fn show(&self, trust: DiskTrust) {
-        let mut shown = locked(&self.trust);
+        let mut shown = self.trust.lock();
         if *shown != trust && self.trusts_disk {
             tracing::info!(target: LOG_TARGET, primary = %self.settings.locator, "{trust}");
         }

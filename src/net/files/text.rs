@@ -12,14 +12,18 @@ use crate::limits::CONFIG_FILE_BYTES;
 
 /// Reads a text file of at most `CONFIG_FILE_BYTES`. The error has the offending line, if any, and the reason.
 pub fn read_text(path: &Path) -> Result<String, (Option<usize>, String)> {
-    let unreadable = |error| (None, format!("cannot be read: {error}"));
+    decode(&read_bounded(path, CONFIG_FILE_BYTES).map_err(|reason| (None, reason))?)
+}
+
+/// Reads a file of at most `max_bytes`. The error is the reason.
+pub(crate) fn read_bounded(path: &Path, max_bytes: usize) -> Result<Vec<u8>, String> {
+    let unreadable = |error| format!("cannot be read: {error}");
     let mut bytes = Vec::new();
-    let max = u64::try_from(CONFIG_FILE_BYTES).unwrap_or(u64::MAX);
-    File::open(path).map_err(unreadable)?.take(max + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() > CONFIG_FILE_BYTES {
-        return Err((None, format!("is larger than {CONFIG_FILE_BYTES} bytes")));
+    File::open(path).map_err(unreadable)?.take(max_bytes as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() > max_bytes {
+        return Err(format!("is larger than {max_bytes} bytes"));
     }
-    decode(&bytes)
+    Ok(bytes)
 }
 
 /// Decodes UTF-8, or the encoding that a byte-order mark names. The error has the offending line, and the remedy.

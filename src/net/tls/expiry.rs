@@ -1,7 +1,6 @@
 //! When certificates end: the proxy's own, and those that servers have presented to it.
 
 use std::fmt;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -77,7 +76,7 @@ impl<F: Files> Tls<F> {
     pub fn certificates(&self) -> Vec<Certificate> {
         // This loads the files if no connection has needed them yet.
         let _ = self.parts();
-        let own = self.last.lock().unwrap_or_else(PoisonError::into_inner).period.zip(self.files.certificate());
+        let own = self.last.lock().period.zip(self.files.certificate());
         let own =
             own.map(|(period, path)| Certificate { is_of_server: false, name: path.display().to_string(), period });
         let of_server =
@@ -87,11 +86,11 @@ impl<F: Files> Tls<F> {
 
     /// Returns the servers that were reached, and the periods of their certificates.
     pub fn servers(&self) -> Vec<(Address, Period)> {
-        self.servers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.servers.lock().clone()
     }
 
     fn set_server(&self, address: &Address, period: Option<Period>) {
-        let mut servers = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut servers = self.servers.lock();
         servers.retain(|(other, _)| other != address);
         servers.extend(period.map(|period| (address.clone(), period)));
     }

@@ -92,6 +92,7 @@ fn a_pem_file_with_a_skipped_section_is_refused() {
     let text = fs::read_to_string(&path).expect("it was written");
     let der = certificates("ca_file", &path).expect("it is valid")[0].to_vec();
     let last = text.lines().count();
+    let trusted = text.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
     let misplaced = |line: usize| format!("has text before `-----BEGIN` in line {line};");
 
     for (bytes, cause) in [
@@ -103,6 +104,8 @@ fn a_pem_file_with_a_skipped_section_is_refused() {
         (text.bytes().chain(text.encode_utf16().flat_map(u16::to_le_bytes)).collect(), "NUL bytes".to_owned()),
         (text.encode_utf16().flat_map(u16::to_le_bytes).collect(), "save text as UTF-8".to_owned()),
         (der, "Convert DER".to_owned()),
+        (format!("{text}{trusted}").into(), format!("`TRUSTED CERTIFICATE` section in line {};", last + 1)),
+        (format!("{text}{}", " ".repeat(PEM_FILE_BYTES)).into(), "is larger than".to_owned()),
     ] {
         fs::write(&path, bytes).expect("written");
         let error = certificates("ca_file", &path).expect_err(&cause);

@@ -3,9 +3,10 @@
 //! The first database that locks *claims* the pattern with a flag, for as long as its locks may last. Those of the others live
 //! on the upstream meanwhile.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use redlock_locks::adopted::{AdoptedLocks, FLAG_LABELS, Flag};
 use redlock_locks::primary::MaxTtl;
 use tokio::time::{Instant, sleep, timeout};
@@ -95,7 +96,7 @@ impl Claim {
     }
 
     fn known(&self) -> MutexGuard<'_, Option<(u32, Instant)>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known.take_if(|(_, end)| *end <= Instant::now());
         known
     }

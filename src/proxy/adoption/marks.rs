@@ -4,10 +4,11 @@
 //! One side sets the mark and then reads the lock's record. The other writes the record and then reads the mark. Each step
 //! takes a quorum, so at least one of them sees the other, as in Dekker's algorithm.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use redlock_locks::adopted::AdoptedLocks;
 use tokio::time::Instant;
 
@@ -29,7 +30,7 @@ impl Mark {
 
     /// Keeps the mark for a lock that may last for `duration`.
     pub(super) async fn extend(&self, duration: Duration) -> Result<(), String> {
-        let set_until = || self.set_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let set_until = || self.set_until.lock();
         let duration = duration.min(MARK_MAX_TIME);
         let needed_until = Instant::now() + duration + MARK_SLACK;
         if *set_until() >= Some(needed_until) {

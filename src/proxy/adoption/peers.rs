@@ -24,10 +24,11 @@
 //! of the lists.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use redlock_adopt::{Adopt, Cause, ScriptDigest, ScriptTexts, shown};
 use redlock_locks::adopted::AdoptedLocks;
 use redlock_locks::entropy::{Entropy, SystemEntropy};
@@ -42,8 +43,6 @@ use crate::limits::{ADOPTED_PATTERNS, PEER_INTERVAL, PEERS, SCRIPT_LOOKUPS, SWIT
 
 /// The tag of a proxy whose locks have shadows.
 const SHADOWS: &str = "s0000000000000001";
-
-const UNFINISHED_UPGRADE: &str = "a proxy of 0.9.0 has the pattern pending, so upgrade all proxies first";
 
 /// The other proxies that have an upstream.
 pub(super) struct Peers {
@@ -121,24 +120,21 @@ impl Peer {
         self.tags.iter().any(|tag| tag.starts_with(['a', 'p']))
     }
 
-    /// Whether the proxy does not name another upstream than the one with this tag.
-    fn may_share(&self, upstream: &str) -> bool {
-        self.tags.iter().filter_map(|tag| tag.strip_prefix('u')).all(|own| own == upstream)
+    /// Whether the proxy has the upstream with this tag.
+    fn shares(&self, upstream: &str) -> bool {
+        self.tags.iter().any(|tag| tag.strip_prefix('u') == Some(upstream))
     }
 
     /// Adds what the proxy does with `pattern` to `company`.
     fn join(&self, company: &mut Company, pattern: &[u8]) {
         let has_shadows = self.tags.iter().any(|tag| tag == SHADOWS);
-        let names_upstream = self.tags.iter().any(|tag| tag.starts_with('u'));
         let setting = self.setting_of(pattern);
         let relays = setting != Some("adopt") && !self.tags.contains(&tag('g', pattern));
 
         company.adopts |= setting == Some("adopt");
-        company.relays |= relays && names_upstream;
-        company.lacks |= setting.is_none() && names_upstream;
-        company.may_relay |= relays && !names_upstream;
+        company.relays |= relays;
+        company.lacks |= setting.is_none();
         company.adopts_without_shadows |= setting == Some("adopt") && !has_shadows;
-        company.is_pending_without_shadows |= setting == Some("adopt_pending") && !has_shadows;
     }
 
     fn parse(content: &[u8]) -> Option<Self> {
@@ -178,7 +174,7 @@ impl Peers {
     pub(super) async fn run(self: Arc<Self>) {
         let (sender, mut inbox) = mpsc::channel(PEERS);
         self.locks.coordinator().hear_proxies(sender, |message| !message.starts_with(b"age"));
-        self.state().met_by = Some(Instant::now() + self.locks.coordinator().answer_time());
+        self.state.lock().met_by = Some(Instant::now() + self.locks.coordinator().answer_time());
 
         // Even without patterns, since the others must stop beginning locks that this proxy would relay.
         self.announce("call");
@@ -199,14 +195,14 @@ impl Peers {
 
     fn forget_silent(&self) {
         let is_recent = |heard: &Instant| heard.elapsed() < 3 * PEER_INTERVAL;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.peers.retain(|_, (_, heard)| is_recent(heard));
         state.departed.retain(|(_, heard)| is_recent(heard));
         self.note_peers(&mut state);
     }
 
     pub(super) fn leave(&self) {
-        *self.has_left.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.has_left.lock() = true;
 
         // Otherwise a rolling restart would lose the scripts that clients load only once.
         for text in self.scripts.lock_scripts() {
@@ -221,18 +217,18 @@ impl Peers {
     /// if it has sent them. Only one roll call may run at a time.
     pub(super) async fn roll_call(self: &Arc<Self>, pattern: &[u8]) -> Vec<(Peer, Option<Findings>)> {
         let id = SystemEntropy.jitter();
-        self.state().findings = (id, HashMap::new());
+        self.state.lock().findings = (id, HashMap::new());
         self.announce("call");
         self.send(id, "check", pattern);
 
         let answer_time = self.locks.coordinator().answer_time();
         let deadline = Instant::now() + SWITCH_CHECK_TIME + answer_time;
         let ((own, upstream), ()) = tokio::join!(self.check(pattern), sleep(answer_time));
-        while self.state().awaits_findings(pattern) && Instant::now() < deadline {
+        while self.state.lock().awaits_findings(pattern) && Instant::now() < deadline {
             sleep(answer_time / 10).await;
         }
 
-        let State { peers, findings: (_, findings), .. } = &mut *self.state();
+        let State { peers, findings: (_, findings), .. } = &mut *self.state.lock();
         let others = peers.iter_mut().map(|(sender, (peer, _))| {
             peer.is_silent = !findings.contains_key(sender);
             (Peer { upstream: peer.upstream.take(), ..peer.clone() }, findings.remove(sender))
@@ -269,7 +265,7 @@ impl Peers {
 
         // The pattern may no longer be relayed.
         self.announce("here");
-        if pattern.company().is_pending_without_shadows { Err(UNFINISHED_UPGRADE.to_owned()) } else { trial }
+        trial
     }
 
     /// Has all proxies ask their clients for the unseen scripts of `pattern`.
@@ -292,21 +288,21 @@ impl Peers {
     pub(super) async fn fetch_script(self: Arc<Self>, digest: ScriptDigest) {
         let limit = self.locks.coordinator().answer_time();
         let Ok(_permit) = timeout(limit, self.lookup_permits.acquire()).await else { return };
-        let met_by = self.state().met_by;
-        while self.state().peers.is_empty() && Some(Instant::now()) < met_by {
+        let met_by = self.state.lock().met_by;
+        while self.state.lock().peers.is_empty() && Some(Instant::now()) < met_by {
             sleep(limit / 50).await;
         }
 
-        let awaited: HashSet<u64> = self.state().peers.keys().copied().collect();
+        let awaited: HashSet<u64> = self.state.lock().peers.keys().copied().collect();
         if awaited.is_empty() || self.scripts.knows(digest) {
             return;
         }
         let id = SystemEntropy.jitter();
         let (done, answered) = oneshot::channel();
-        self.state().lookups.insert(id, Lookup { digest, awaited, _done: done });
+        self.state.lock().lookups.insert(id, Lookup { digest, awaited, _done: done });
         self.send(id, "wanted", digest.to_string().as_bytes());
         let _ = timeout(limit, answered).await;
-        self.state().lookups.remove(&id);
+        self.state.lock().lookups.remove(&id);
     }
 
     /// Returns `None` if the message is malformed or irrelevant.
@@ -315,7 +311,7 @@ impl Peers {
         let id = u64::from_str_radix(str::from_utf8(words.next()?).ok()?, 16).ok()?;
         let kind = words.next()?;
         let content = words.next()?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.seen.contains(&(sender, id)) {
             return None;
         }
@@ -332,7 +328,7 @@ impl Peers {
             }
             b"gone" => {
                 let (peer, _) = state.peers.remove(&sender)?;
-                if peer.may_share(self.switches.upstream.tag()) && state.departed.len() < PEERS {
+                if peer.shares(self.switches.upstream.tag()) && state.departed.len() < PEERS {
                     state.departed.push_back((peer, Instant::now()));
                 }
                 self.note_peers(&mut state);
@@ -378,7 +374,7 @@ impl Peers {
             }
             known.tags = peer.tags;
         } else if state.peers.len() < PEERS {
-            if peer.may_share(self.switches.upstream.tag()) {
+            if peer.shares(self.switches.upstream.tag()) {
                 state.departed.pop_front();
             }
             state.peers.insert(sender, (peer, Instant::now()));
@@ -405,7 +401,7 @@ impl Peers {
     fn missing_from(&self, peer: &Peer) -> Option<&Bytes> {
         let is_missing = |pattern: &&Bytes| peer.setting_of(pattern).is_none();
         let mut adopted = self.switches.patterns().iter().filter(|it| it.is_adopted()).map(|pattern| &pattern.text);
-        adopted.find(is_missing).filter(|_| peer.may_share(self.switches.upstream.tag()))
+        adopted.find(is_missing).filter(|_| peer.shares(self.switches.upstream.tag()))
     }
 
     /// Passes a change among the proxies on.
@@ -419,7 +415,7 @@ impl Peers {
 
         for pattern in self.switches.patterns() {
             let mut company = Company::default();
-            for peer in peers().filter(|peer| peer.may_share(self.switches.upstream.tag())) {
+            for peer in peers().filter(|peer| peer.shares(self.switches.upstream.tag())) {
                 peer.join(&mut company, &pattern.text);
             }
 
@@ -433,7 +429,7 @@ impl Peers {
 
     /// A set that adopts nothing sends only the first call of each proxy.
     fn is_involved(&self) -> bool {
-        !self.switches.patterns().is_empty() || self.state().peers.values().any(|(peer, _)| peer.has_patterns())
+        !self.switches.patterns().is_empty() || self.state.lock().peers.values().any(|(peer, _)| peer.has_patterns())
     }
 
     /// Returns this proxy as the others see it.
@@ -450,7 +446,7 @@ impl Peers {
     }
 
     fn announce(&self, kind: &str) {
-        let has_left = self.has_left.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_left = self.has_left.lock();
         if *has_left {
             return;
         }
@@ -459,9 +455,5 @@ impl Peers {
 
     fn send(&self, id: u64, kind: &str, content: &[u8]) {
         self.locks.coordinator().tell_proxies([format!("{id:x} {kind} ").as_bytes(), content].concat().into());
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,10 +1,10 @@
 //! Remembers which locks the upstream lets its named users change, for the time in which it cannot be asked.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use dashmap::DashSet;
+use parking_lot::Mutex;
 use redlock_adopt::Guard;
 
 use super::switches::Switches;
@@ -79,29 +79,25 @@ impl Permissions {
         for name in names {
             // It is forgotten rather than noted, because the ACL may be restored.
             if self.verdict(user, name) == Some(true) && ask_about(link, name).await == Some(false) {
-                self.verdicts().remove(&(user.clone(), Bytes::copy_from_slice(name)));
+                self.verdicts.lock().remove(&(user.clone(), Bytes::copy_from_slice(name)));
             }
         }
     }
 
     /// Forgets the single keys if there are too many. Each renewal brings one back.
     fn make_room(&self, switches: &Switches) {
-        let mut verdicts = self.verdicts();
+        let mut verdicts = self.verdicts.lock();
         if verdicts.len() >= KNOWN_PERMISSIONS {
             verdicts.retain(|(_, name), _| switches.find(name).is_some());
         }
     }
 
     fn verdict(&self, user: &Bytes, name: &[u8]) -> Option<bool> {
-        self.verdicts().get(&(user.clone(), Bytes::copy_from_slice(name))).copied()
+        self.verdicts.lock().get(&(user.clone(), Bytes::copy_from_slice(name))).copied()
     }
 
     fn note(&self, user: &[u8], name: &[u8], is_allowed: bool) {
-        self.verdicts().insert((Bytes::copy_from_slice(user), Bytes::copy_from_slice(name)), is_allowed);
-    }
-
-    fn verdicts(&self) -> MutexGuard<'_, HashMap<(Bytes, Bytes), bool>> {
-        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.verdicts.lock().insert((Bytes::copy_from_slice(user), Bytes::copy_from_slice(name)), is_allowed);
     }
 }
 

@@ -37,8 +37,6 @@ const MOVING: &str = "the command was not run, because the lock kept moving betw
 const TOO_SLOW: &str = "the command has outlasted its lock's shadow on the upstream";
 const UPSTREAM_IS_PRIMARY: &str = "ERR the upstream is one of the primaries, so an adopted lock and its shadow would be one key: \
     give it a server of its own, or set `adopt_shadows: false`";
-const CONFLICT: &str =
-    "ERR a proxy of 0.9.0 has this pattern switched and pending: finish its move to `adopt`, or stop it";
 
 /// The outcome, or `None` if the lock has moved and the code has had no effect. An error is the client's reply.
 type Placed = Result<Option<KeyOutcome>, Reply>;
@@ -102,9 +100,6 @@ async fn place(code: &LockCode, link: &UpstreamLink, adoption: &Adoption, client
 impl Placing<'_> {
     async fn try_once(&self) -> Placed {
         let stage = self.adoption.switches.stage_of(self.key());
-        if stage == Stage::Conflict {
-            return Err(Reply::Error(CONFLICT.into()));
-        }
         if self.adoption.switches.is_upstream_a_primary() {
             return Err(Reply::Error(UPSTREAM_IS_PRIMARY.into()));
         }

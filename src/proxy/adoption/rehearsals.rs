@@ -1,9 +1,10 @@
 //! What this proxy has found that the switch of each pending pattern would break.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redlock_adopt::limits::SCRIPT_BYTES;
 use redlock_adopt::{Adopt, Cause, LockCode, Refusals, ScriptDigest, ScriptTexts};
 use redlock_locks::adopted::AdoptedLocks;
@@ -61,18 +62,10 @@ enum Asking {
 }
 
 impl Pending {
-    fn unseen(&self) -> MutexGuard<'_, HashMap<ScriptDigest, UnseenCall>> {
-        self.unseen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn note_refusal(&self, error: &CommandError) {
         if let Some(remedy) = error.remedy() {
             tracing::warn!(error = error.to_string(), "lock code is refused after the switch: {remedy}");
-            self.refusals().note_error(error);
+            self.refusals.lock().note_error(error);
         }
     }
 }
@@ -120,7 +113,7 @@ impl Rehearsals {
     /// Lets one call of each of the unseen scripts of `pattern` get `NOSCRIPT`.
     pub(super) fn ask_for_scripts(&self, pattern: &[u8]) {
         let Some(pending) = self.patterns.get(pattern) else { return };
-        for call in pending.unseen().values_mut().filter(|call| call.asking == Asking::Unneeded) {
+        for call in pending.unseen.lock().values_mut().filter(|call| call.asking == Asking::Unneeded) {
             call.asking = Asking::Possible;
         }
     }
@@ -128,7 +121,7 @@ impl Rehearsals {
     /// Whether `adopt switch` has found this script's text missing, and no client has been asked for it.
     pub(super) fn may_ask_for(&self, digest: ScriptDigest) -> bool {
         let is_possible =
-            |pending: &Pending| pending.unseen().get(&digest).is_some_and(|it| it.asking == Asking::Possible);
+            |pending: &Pending| pending.unseen.lock().get(&digest).is_some_and(|it| it.asking == Asking::Possible);
         self.patterns.values().any(is_possible)
     }
 
@@ -136,7 +129,7 @@ impl Rehearsals {
     pub(super) fn begin_asking_for(&self, digest: ScriptDigest) -> bool {
         let mut is_first = false;
         for pending in self.patterns.values() {
-            if let Some(call) = pending.unseen().get_mut(&digest) {
+            if let Some(call) = pending.unseen.lock().get_mut(&digest) {
                 is_first |= std::mem::replace(&mut call.asking, Asking::Done) == Asking::Possible;
             }
         }
@@ -146,25 +139,25 @@ impl Rehearsals {
     /// Notes a finding for the patterns of `key`, if it is pending.
     pub(super) fn note(&self, key: &[u8], note: impl Fn(&mut Refusals)) {
         if self.adopt.is_pending(key) {
-            self.of(key).for_each(|pending| note(&mut pending.refusals()));
+            self.of(key).for_each(|pending| note(&mut pending.refusals.lock()));
         }
     }
 
     /// Notes a finding for every pending pattern.
     pub(super) fn note_all(&self, note: impl Fn(&[u8], &mut Refusals)) {
-        self.patterns.iter().for_each(|(pattern, pending)| note(pattern, &mut pending.refusals()));
+        self.patterns.iter().for_each(|(pattern, pending)| note(pattern, &mut pending.refusals.lock()));
     }
 
     /// Keeps a call of an unseen script, to judge it when its text is known.
     pub(super) fn note_unseen(&self, digest: ScriptDigest, words: &[Bytes], database: u32) {
         for pending in words.iter().skip(3).flat_map(|word| self.of(word)) {
-            let mut unseen = pending.unseen();
+            let mut unseen = pending.unseen.lock();
             if let Some(call) = unseen.get_mut(&digest) {
                 call.raise_numbers(words);
                 continue;
             }
             if unseen.len() >= UNSEEN_SCRIPTS {
-                pending.refusals().note(Cause::Scripts);
+                pending.refusals.lock().note(Cause::Scripts);
                 continue;
             }
 
@@ -176,13 +169,13 @@ impl Rehearsals {
     }
 
     pub(super) fn unseen(&self, pattern: &[u8]) -> Vec<ScriptDigest> {
-        self.patterns.get(pattern).map_or_default(|pending| pending.unseen().keys().copied().collect())
+        self.patterns.get(pattern).map_or_default(|pending| pending.unseen.lock().keys().copied().collect())
     }
 
     /// Judges the kept calls of those scripts that are known by now.
     pub(super) fn judge_seen(&self, pattern: &[u8], texts: &ScriptTexts) {
         let Some(pending) = self.patterns.get(pattern) else { return };
-        let seen: Vec<_> = pending.unseen().extract_if(|digest, _| texts.knows(*digest)).collect();
+        let seen: Vec<_> = pending.unseen.lock().extract_if(|digest, _| texts.knows(*digest)).collect();
         for (_, call) in seen {
             if let Err(error) = self.foresee_kept(&call, texts) {
                 pending.note_refusal(&error);
@@ -216,8 +209,8 @@ impl Rehearsals {
     /// Returns the causes and the databases of `pattern`.
     pub(super) fn findings(&self, pattern: &[u8]) -> Findings {
         let Some(pending) = self.patterns.get(pattern) else { return Findings::default() };
-        let mut refusals = pending.refusals().clone();
-        if !pending.unseen().is_empty() {
+        let mut refusals = pending.refusals.lock().clone();
+        if !pending.unseen.lock().is_empty() {
             refusals.note(Cause::Scripts);
         }
 

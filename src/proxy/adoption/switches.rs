@@ -13,11 +13,12 @@
 //! only then sets the switch.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use redlock_adopt::{Adopt, ScriptDigest, shown};
 use redlock_core::lock::Resource;
 use redlock_locks::adopted::AdoptedLocks;
@@ -47,8 +48,6 @@ pub(super) enum Stage {
     Undecided,
     /// New locks begin on the primaries.
     Primaries,
-    /// A proxy without shadows has the pattern pending, and would take a shadow for a lock.
-    Conflict,
 }
 
 /// What the other proxies of the same upstream do with a pattern.
@@ -56,13 +55,10 @@ pub(super) enum Stage {
 #[expect(clippy::struct_excessive_bools, reason = "each may be true of another proxy")]
 pub(super) struct Company {
     pub(super) relays: bool,
-    /// Like `relays`, for a proxy that does not name its upstream. It delays a pattern's adoption, but does not undo it.
-    pub(super) may_relay: bool,
     /// Like `relays`, for a running proxy that does not even have the pattern pending.
     pub(super) lacks: bool,
     pub(super) adopts: bool,
     pub(super) adopts_without_shadows: bool,
-    pub(super) is_pending_without_shadows: bool,
 }
 
 pub(super) struct Switches {
@@ -114,15 +110,8 @@ enum Coverage {
 }
 
 impl Pattern {
-    fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn stage(&self) -> Stage {
-        let Facts { company, is_switched, is_served, coverage, .. } = *self.facts();
-        if company.is_pending_without_shadows && is_switched {
-            return Stage::Conflict;
-        }
+        let Facts { company, is_switched, is_served, coverage, .. } = *self.facts.lock();
 
         // Such a proxy would not see a lock on the upstream.
         if company.adopts_without_shadows {
@@ -135,28 +124,27 @@ impl Pattern {
             (true, _) => Stage::Relayed,
             (false, _) if company.relays => Stage::Upstream,
             (false, Coverage::Complete) => Stage::Primaries,
-            (false, _) if company.may_relay => Stage::Upstream,
             (false, Coverage::Unknown | Coverage::Outdated) => Stage::Undecided,
         }
     }
 
     /// Whether the pattern is in `adopt`, or has been switched.
     pub(super) fn is_adopted(&self) -> bool {
-        !self.is_pending || self.facts().is_switched
+        !self.is_pending || self.facts.lock().is_switched
     }
 
     pub(super) fn company(&self) -> Company {
-        self.facts().company
+        self.facts.lock().company
     }
 
     pub(super) fn note_renewal(&self) {
-        self.facts().renewed_at = Some(Instant::now());
+        self.facts.lock().renewed_at = Some(Instant::now());
     }
 
     /// Whether a lock may still be on the primaries, although none begins there.
     pub(super) fn has_recent_renewal(&self) -> bool {
         let max_ttl = Duration::from_millis(self.max_ttl.ttl().as_millis());
-        self.facts().renewed_at.is_some_and(|at| at.elapsed() < max_ttl + 2 * PEER_INTERVAL)
+        self.facts.lock().renewed_at.is_some_and(|at| at.elapsed() < max_ttl + 2 * PEER_INTERVAL)
     }
 }
 
@@ -254,7 +242,7 @@ impl Switches {
     }
 
     pub(super) fn note_company(&self, pattern: &Pattern, company: Company) {
-        let mut facts = pattern.facts();
+        let mut facts = pattern.facts.lock();
         if std::mem::replace(&mut facts.company, company) == company {
             return;
         }
@@ -305,7 +293,7 @@ impl Switches {
                 None => false,
             };
             if is_done {
-                pattern.facts().is_scanned = true;
+                pattern.facts.lock().is_scanned = true;
                 return self.changed.notify_one();
             }
 
@@ -322,7 +310,7 @@ impl Switches {
     }
 
     fn needs_scan(&self, pattern: &Pattern) -> bool {
-        self.adopt.has_shadows && pattern.stage() == Stage::Primaries && !pattern.facts().is_scanned
+        self.adopt.has_shadows && pattern.stage() == Stage::Primaries && !pattern.facts.lock().is_scanned
     }
 
     /// Returns whether the primaries have answered for all patterns.
@@ -365,15 +353,15 @@ impl Switches {
             sleep_until(met_by).await;
         }
         if is_undecided() {
-            let was_relayed = pattern.facts().coverage == Coverage::Outdated;
+            let was_relayed = pattern.facts.lock().coverage == Coverage::Outdated;
             self.cover(pattern, was_relayed).await?;
         }
 
         let is_in_use = !self.adopt.has_shadows || pattern.stage() == Stage::Primaries || pattern.has_recent_renewal();
-        let is_due = use_left < Some(self.in_use_time() / 2) || !pattern.facts().is_use_stored;
+        let is_due = use_left < Some(self.in_use_time() / 2) || !pattern.facts.lock().is_use_stored;
         if is_in_use && is_due {
             self.extend_use(&pattern.text).await?;
-            pattern.facts().is_use_stored = true;
+            pattern.facts.lock().is_use_stored = true;
         }
         Ok(())
     }
@@ -388,15 +376,13 @@ impl Switches {
     }
 
     fn note_stored(pattern: &Pattern, is_switched: bool, is_in_use: bool) {
-        let mut facts = pattern.facts();
+        let mut facts = pattern.facts.lock();
         facts.is_switched = is_switched;
         facts.is_served |= is_switched || is_in_use;
 
         // The proxy that stored either has marked the earlier locks.
         if facts.coverage == Coverage::Unknown && (is_switched || is_in_use) {
             facts.coverage = Coverage::Complete;
-        } else if facts.coverage == Coverage::Unknown && facts.company.may_relay {
-            facts.coverage = Coverage::Outdated;
         }
     }
 
@@ -410,7 +396,7 @@ impl Switches {
             pattern.mark.extend(longest.unwrap_or_default().max(max_ttl)).await?;
         }
 
-        let mut facts = pattern.facts();
+        let mut facts = pattern.facts.lock();
         facts.is_scanned |= scanned.is_some();
         if !facts.company.relays {
             facts.coverage = Coverage::Complete;

@@ -2,10 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redlock_adopt::{Idiom, ScriptDigest, shown};
 use redlock_resp::HASH_REMEDY;
 
@@ -55,7 +55,7 @@ impl Adoption {
     /// Logs that a client takes a lock on the single upstream server, and that the `adopt` setting would move it to the
     /// primaries. Logged once for each locking `idiom`, such as `SET NX`.
     pub(super) fn report_unadopted(&self, idiom: &Idiom, client: &Client) {
-        if self.log_once.unadopted.lock().unwrap_or_else(PoisonError::into_inner).insert(idiom.how) {
+        if self.log_once.unadopted.lock().insert(idiom.how) {
             tracing::info!(
                 key = text(&idiom.key),
                 how = idiom.how,
@@ -168,7 +168,7 @@ impl Adoption {
         let uses_hash =
             ScriptDigest::parse(subject.as_bytes()).is_some_and(|digest| self.scripts.uses_hash(digest, |_| true));
         let remedy = if uses_hash { HASH_REMEDY } else { remedy };
-        let mut refused = self.log_once.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.log_once.refused.lock();
         let subjects = refused.entry(remedy).or_default();
         (subjects.len() < ADOPTED_WARNINGS && subjects.insert(subject.to_owned())).then_some(remedy)
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, value_parser};
+use jiff::{Span, SpanRelativeTo};
 use redlock_locks::set::health::Cause;
 
 pub use super::run::{ExtendArgs, LockArgs, RunArgs, UnlockArgs};
@@ -331,15 +332,19 @@ pub struct BreakArgs {
 /// to `flock` and milliseconds to RLOCK.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("`{text}` is not a duration; write 500ms, 30s, 10m or 1h30m");
-    let time = humantime::parse_duration(text).map_err(|_| invalid())?;
-
-    // `5M` is five months to the parser, but more likely a mistyped `5m`.
-    if text.contains('M') {
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+    // The parser would read `1,000s` as one second.
+    if text.contains(',') {
         return Err(invalid());
     }
+
+    let time = text.trim().parse::<Span>().and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+    let time = time.and_then(Duration::try_from).map_err(|_| invalid())?;
+
     // The commands take whole milliseconds.
-    let millis = u64::try_from(time.as_millis()).map_err(|_| invalid())?;
-    if time != Duration::from_millis(millis) {
+    if time.subsec_nanos() % 1_000_000 != 0 {
         return Err(invalid());
     }
     Ok(time)

@@ -3,9 +3,10 @@
 //! Replies are sent in order, so a command that waits for such a server also holds back the renewals behind it. With
 //! adopted locks, and unless `upstream_down` is `close` or `error`, it therefore counts as unreachable.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -56,7 +57,7 @@ impl Upstreams {
     pub(super) fn check_for_hang(&self, error: Option<&OpenError>, began: Instant) {
         let Some(check) = &self.hang_check else { return };
         let received = self.counters.relay_bytes_in.value();
-        let mut silence = check.silence.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silence = check.silence.lock();
         let continued = silence.filter(|(_, before)| *before == received).unwrap_or((began, received));
         *silence = error.is_some_and(OpenError::is_timeout).then_some(continued);
         let is_hung = silence.is_some_and(|(since, _)| since.elapsed() >= UPSTREAM_HANG_TIME);

@@ -5,9 +5,10 @@
 //! disconnected, so that they reconnect and are rebalanced.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use super::selection::{Role, ServerHealth, rejection_reason};
 use super::{AuthRequirement, OpenError, Upstreams};
@@ -21,35 +22,31 @@ pub(crate) struct ReadServers(Mutex<VecDeque<Arc<Endpoint>>>);
 impl ReadServers {
     /// Returns the next server in the rotation.
     pub(crate) fn next(&self) -> Option<Arc<Endpoint>> {
-        let mut servers = self.servers();
+        let mut servers = self.0.lock();
         let next = servers.pop_front()?;
         servers.push_back(Arc::clone(&next));
         Some(next)
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Endpoint>> {
-        self.servers().iter().cloned().collect()
+        self.0.lock().iter().cloned().collect()
     }
 
     /// Replaces the round-robin list of servers to read from with `next`. Returns whether any server was removed.
     fn replace(&self, next: &[&Endpoint]) -> bool {
-        let mut servers = self.servers();
+        let mut servers = self.0.lock();
         let has_lost = servers.iter().any(|server| !next.contains(&&**server));
         if has_lost || servers.len() != next.len() {
             *servers = next.iter().map(|&server| Arc::new(server.clone())).collect();
         }
         has_lost
     }
-
-    fn servers(&self) -> MutexGuard<'_, VecDeque<Arc<Endpoint>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Upstreams {
     /// Whether two connections may reach different servers.
     pub(crate) fn rotates_replicas(&self) -> bool {
-        self.replicas.as_ref().is_some_and(|replicas| replicas.servers().len() > 1)
+        self.replicas.as_ref().is_some_and(|replicas| replicas.0.lock().len() > 1)
     }
 
     /// Health-checks the upstream's servers, and stores those that are best for reads in `read`: normally the replicas
@@ -88,7 +85,7 @@ impl Upstreams {
     /// replies, returns the servers in `read`, which are currently used for reads.
     async fn servers_of(&self, service: &SentinelService, read: &ReadServers) -> Vec<Endpoint> {
         let Ok(primary) = self.query_sentinels(service).await else {
-            return read.servers().iter().map(|server| (**server).clone()).collect();
+            return read.0.lock().iter().map(|server| (**server).clone()).collect();
         };
         let client = self.sentinel_client();
         let replies = join_all(service.sentinels.iter().map(|sentinel| client.replicas(sentinel, &service.name))).await;

@@ -1,7 +1,5 @@
 //! The upstream's health, for the status page.
 
-use std::sync::PoisonError;
-
 use super::{ChosenServer, UpstreamState, Upstreams};
 
 /// What the proxy knows about the upstream at one moment.
@@ -24,9 +22,7 @@ impl Upstreams {
         let error = match &chosen.server {
             _ if state != UpstreamState::Down => None,
             ChosenServer::Missing(error) => Some(error.clone()),
-            ChosenServer::Is(_) | ChosenServer::Undetermined => {
-                Some(self.health.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()?)
-            }
+            ChosenServer::Is(_) | ChosenServer::Undetermined => Some(self.health.last_error.lock().clone()?),
         };
         let address = chosen.server().map(|server| server.address.to_string());
         let cause = error.as_ref().map(|error| error.cause(address.as_deref()));

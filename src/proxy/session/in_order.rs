@@ -14,9 +14,10 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
+use parking_lot::Mutex;
 use pin_project_lite::pin_project;
 
 use crate::limits::{LOBBY_BATCH, LOBBY_THRESHOLD};
@@ -92,7 +93,7 @@ impl Lobby {
     #[cold]
     fn enter(self: &Arc<Self>, task: Arc<WakeUp>) {
         task.is_in_lobby.store(true, Ordering::Relaxed);
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         waiting.push_back(task);
         if !self.is_in_use.swap(true, Ordering::Relaxed) {
             tokio::spawn(Arc::clone(self).empty());
@@ -104,7 +105,7 @@ impl Lobby {
         loop {
             // This resumes once the worker has run out of tasks, so that it or another worker can poll for events.
             tokio::task::yield_now().await;
-            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.waiting.lock();
             for next in std::iter::from_fn(|| waiting.pop_front()).take(batch) {
                 next.is_in_lobby.store(false, Ordering::Release);
                 next.wake();

@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 use std::slice;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use redlock_core::lock::{Moment, Resource};
 use redlock_locks::clock::Clock;
 use redlock_locks::coordinator::{Coordinator, Grant};

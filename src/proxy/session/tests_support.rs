@@ -1,10 +1,11 @@
 //! An in-process proxy for tests, with real client sockets and scripted primaries.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -56,7 +57,7 @@ impl FakePrimaries {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no test panics under this lock")
+        self.state.lock()
     }
 
     /// Makes the fake primaries hold back all operations until [`answer`](Self::answer) is called.

@@ -21,7 +21,7 @@
 //! - A refill must copy the marks, since it ends the quarantine that would outlast them.
 //! - A proxy stops relaying when it answers the roll call, not when it learns of the switch. It relays again only if the
 //!   primaries show that the roll call was withdrawn. One that a roll call may have missed, as after a freeze, waits too.
-//! - A pattern is adopted in one database. Beside a proxy of 0.9.0, which adopts it in all, the other databases' locks
+//! - A pattern is adopted in one database. Beside a proxy without shadows, which adopts it in all, the other databases' locks
 //!   must stay on the primaries too.
 //!
 //! # What is left out
@@ -82,8 +82,8 @@ pub enum Way {
     Proxy(usize),
     /// Through a proxy, which leaves the lock on the upstream because it cannot be adopted.
     Unadoptable,
-    /// Through a proxy of 0.9.0, which knows neither shadows nor marks.
-    Previous,
+    /// Through a proxy with `adopt_shadows: false`, which uses neither shadows nor marks.
+    Unshadowed,
 }
 
 /// A client of the lock. It relies on the lock for one ttl from its request, and releases it in time or never.

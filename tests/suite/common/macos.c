@@ -1,20 +1,7 @@
-// Makes a program on Linux meet two properties of macOS.
+// Makes a program on Linux meet a property of macOS.
 #define _GNU_SOURCE
-#include <dirent.h>
 #include <dlfcn.h>
-#include <errno.h>
-#include <string.h>
 #include <sys/socket.h>
-
-// There is no /proc.
-DIR *opendir(const char *path) {
-    __typeof__(opendir) *real = dlsym(RTLD_NEXT, "opendir");
-    if (strcmp(path, "/proc") == 0) {
-        errno = ENOENT;
-        return NULL;
-    }
-    return real(path);
-}
 
 // SO_REUSEADDR lets one address be bound beside the wildcard address. On Linux that takes SO_REUSEPORT.
 int setsockopt(int descriptor, int level, int name, const void *value, socklen_t size) {

@@ -254,12 +254,6 @@ async fn a_raise_of_max_ttl_is_shown_until_it_is_taken_back() {
     assert!(refusal.contains("set max_ttl_ms on every proxy"), "{refusal}");
 
     drop(higher);
-    let mut predecessor = support::ByteClient::connect(fleet[1].address()).await;
-    assert_eq!(predecessor.call(&["CLIENT", "SETNAME", "redlock-proxy/4"]).await, support::Value::ok());
-    let refusal = primaries(&proxy, &["lower-max-ttl"]).await.expect_err("0.9.0 would lose its locks");
-    assert!(refusal.contains("of 0.9.0 is connected from 127.0.0.1:"), "{refusal}");
-
-    assert_eq!(predecessor.call(&["QUIT"]).await, support::Value::ok());
     let begun = primaries(&proxy, &["lower-max-ttl"]).await.expect("it is accepted");
     assert!(begun.contains("falls from 3000 to 1000"), "{begun}");
     granted(&proxy.command(&["RLOCK", "job", "1000"]).await);

@@ -6,7 +6,6 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 use support::{eventually, unique_key};
@@ -14,7 +13,7 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use super::{Ended, another_proxy, ended, lives, output, rig, run, signal, written};
-use crate::common::{PROXY, macos};
+use crate::common::PROXY;
 
 /// A temporary directory with the script `tool`, which appends its events to the file `log`: `begun`, `told`
 /// (signalled) and `done`. After SIGTERM or SIGINT it keeps running until the file `finish` exists. It also exits when
@@ -232,21 +231,6 @@ async fn the_group_is_killed_without_reading_the_process_list() {
         }
         eventually(async || !lives(&worker), "the worker to be killed").await;
     }
-}
-
-#[tokio::test]
-async fn without_proc_no_listing_causes_the_next() {
-    let (rig, tools) = (rig().await, Tools::new());
-    tools.add("ps", "#!/bin/sh\necho listed $$ >> \"${0%/*}/log\"\nLD_PRELOAD= exec /bin/ps \"$@\"\n");
-    let mut command = tools.run(&rig.proxy.address(), &["--leave-daemons"], &unique_key("run"), "sleep 2 & exit 0");
-
-    let began = Instant::now();
-    let status = output(command.env("LD_PRELOAD", macos::emulation()).spawn().expect("it starts")).await.status;
-    assert_eq!(status, Some(0));
-
-    // One listing for each half second, and a few for the exits.
-    let listings = tools.with("listed").len() as u64;
-    assert!((1..=10 + 2 * began.elapsed().as_secs()).contains(&listings), "{listings} in {:?}", began.elapsed());
 }
 
 fn log(tools: &Tools) -> String {

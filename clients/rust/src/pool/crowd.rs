@@ -5,13 +5,13 @@
 //! shared connection. While replies are slow, it has one at a time.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-use super::lock;
 use super::spares::{Lent, Spares};
 use crate::protocol::{Command, RequestError};
 
@@ -31,7 +31,7 @@ impl Crowds {
             Command::Inspect { .. } => (&[][..], ""),
         };
 
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         let found = keys.iter().filter_map(|key| all.get(key)).find(|crowd| !crowd.admissions.is_closed()).cloned();
         let crowd = found.unwrap_or_else(|| {
             let first = Arc::new(Crowd::new(keys, holder));
@@ -39,7 +39,7 @@ impl Crowds {
             first
         });
 
-        lock(&crowd.state).members += 1;
+        crowd.state.lock().members += 1;
         Member { crowds: self, must_queue: crowd.holder != holder, crowd, sent_at: None }
     }
 }
@@ -63,14 +63,14 @@ impl Member<'_> {
             return Ok(Some(spare));
         }
 
-        lock(&self.crowd.state).in_flight += 1;
+        self.crowd.state.lock().in_flight += 1;
         self.sent_at = Some(Instant::now());
         Ok(None)
     }
 
     /// Fails the queued requests, which would otherwise each wait for a timeout of their own.
     pub(super) fn fail_others(&self, error: &RequestError) {
-        lock(&self.crowd.state).failure = error.to_string();
+        self.crowd.state.lock().failure = error.to_string();
         self.crowd.admissions.close();
     }
 }
@@ -81,8 +81,8 @@ impl Drop for Member<'_> {
             self.crowd.on_reply(sent_at.elapsed() >= SLOW_REPLY);
         }
 
-        let mut all = lock(&self.crowds.0);
-        let mut state = lock(&self.crowd.state);
+        let mut all = self.crowds.0.lock();
+        let mut state = self.crowd.state.lock();
         state.members -= 1;
         if state.members > 0 {
             return;
@@ -132,7 +132,7 @@ impl Crowd {
         tokio::select! {
             biased;
             admission = self.admissions.acquire() => {
-                admission.map_err(|_| RequestError::Unsent(lock(&self.state).failure.clone()))?.forget();
+                admission.map_err(|_| RequestError::Unsent(self.state.lock().failure.clone()))?.forget();
                 Ok(None)
             }
             spare = self.spare_while_slow(spares) => Ok(Some(spare)),
@@ -150,15 +150,15 @@ impl Crowd {
                 }
             }
 
-            let replies = lock(&self.state).replies;
-            if timeout(SLOW_REPLY, is_slow.changed()).await.is_err() && lock(&self.state).replies == replies {
+            let replies = self.state.lock().replies;
+            if timeout(SLOW_REPLY, is_slow.changed()).await.is_err() && self.state.lock().replies == replies {
                 self.set_slow(true);
             }
         }
     }
 
     fn on_reply(&self, is_slow: bool) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.in_flight -= 1;
         state.replies += 1;
 

@@ -2,13 +2,14 @@
 //!
 //! None takes one of the process's last file descriptors.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use redis::{Cmd, Value};
 use tokio::sync::Notify;
 
-use super::{TIMEOUT, is_due, lock};
+use super::{TIMEOUT, is_due};
 use crate::connection::{Connection, Endpoint};
 use crate::descriptors::Placeholder;
 use crate::protocol::{Moment, RequestError};
@@ -62,7 +63,7 @@ impl Spares {
     /// Returns a spare that is already open, if there is one.
     pub(super) fn lend(self: &Arc<Self>) -> Option<Lent> {
         let connection = self.take_idle()?;
-        lock(&self.state).lent += 1;
+        self.state.lock().lent += 1;
         Some(Lent { connection, loan: Loan(Arc::clone(self)) })
     }
 
@@ -95,7 +96,7 @@ impl Spares {
     /// Closes the idle connections after a proxy has failed, since they may lead to it too.
     pub(super) fn purge(&self) {
         if is_due(&self.next_purge, PURGE_PAUSE) {
-            lock(&self.state).idle.clear();
+            self.state.lock().idle.clear();
         }
     }
 
@@ -109,7 +110,7 @@ impl Spares {
     }
 
     fn open_more(self: &Arc<Self>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.paused_until.is_none_or(Moment::has_passed) {
             return;
         }
@@ -126,22 +127,22 @@ impl Spares {
 
     async fn open_one(self: Arc<Self>) {
         let opened = self.open().await;
-        lock(&self.state).opening -= 1;
+        self.state.lock().opening -= 1;
         if let Ok(connection) = opened {
             return self.keep(connection);
         }
 
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_working = state.lent > 0 || !state.idle.is_empty();
         state.paused_until = Some(Moment::now().after(if is_working { BRIEF_PAUSE } else { OPENING_PAUSE }));
     }
 
     fn take_idle(&self) -> Option<Connection> {
-        std::iter::from_fn(|| lock(&self.state).idle.pop()).find(Connection::is_usable)
+        std::iter::from_fn(|| self.state.lock().idle.pop()).find(Connection::is_usable)
     }
 
     fn keep(self: &Arc<Self>, connection: Connection) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.idle.push(connection);
         self.has_idle.notify_one();
 
@@ -152,7 +153,7 @@ impl Spares {
 
     async fn trim_later(self: Arc<Self>) {
         tokio::time::sleep(TRIM_DELAY).await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_trim_due = false;
         state.idle.truncate(IDLE_CONNECTIONS);
     }
@@ -175,7 +176,7 @@ struct Loan(Arc<Spares>);
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        lock(&self.0.state).lent -= 1;
+        self.0.state.lock().lent -= 1;
     }
 }
 
@@ -184,13 +185,13 @@ struct Demand<'a>(&'a Spares);
 
 impl<'a> Demand<'a> {
     fn new(spares: &'a Spares) -> Self {
-        lock(&spares.state).wanted += 1;
+        spares.state.lock().wanted += 1;
         Self(spares)
     }
 }
 
 impl Drop for Demand<'_> {
     fn drop(&mut self) {
-        lock(&self.0.state).wanted -= 1;
+        self.0.state.lock().wanted -= 1;
     }
 }

@@ -13,8 +13,6 @@
 //! The header's flags, in decimal, are: 1, the lock is now held exclusively; 2, a roll call of the proxies ahead; 4, a
 //! request for a summary; 8, the queue is a semaphore's; 16, the roll call is for all proxies; 32, a waiter was
 //! granted; 64, the key's cooldown begins.
-//!
-//! A notice may lack the sequence.
 
 use alloc::vec::Vec;
 use core::fmt;

@@ -28,7 +28,7 @@ struct Node {
 
 impl Node {
     fn set_capacity(&self, capacity: Option<usize>) {
-        *self.capacity.lock().expect("no panic") = capacity;
+        *self.capacity.lock() = capacity;
         self.report_capacity();
     }
 
@@ -37,12 +37,12 @@ impl Node {
     }
 
     fn pending(&self) -> usize {
-        self.pending.lock().expect("no panic").len()
+        self.pending.lock().len()
     }
 
     /// Makes the mock primary reply to all operations that it has received so far.
     fn answer(&self) {
-        let pending = std::mem::take(&mut *self.pending.lock().expect("no panic"));
+        let pending = std::mem::take(&mut *self.pending.lock());
         for operation in pending {
             match operation {
                 Operation::Acquire(acquire) if acquire.ticket.may_send() => acquire.ticket.answer(AcquireVote::Granted),
@@ -65,11 +65,11 @@ impl LockNode for Node {
     }
 
     fn submit(&self, operation: Operation, _timeout: Duration) {
-        self.pending.lock().expect("no panic").push(operation);
+        self.pending.lock().push(operation);
     }
 
     fn free_capacity(&self) -> Option<usize> {
-        let capacity = *self.capacity.lock().expect("no panic");
+        let capacity = *self.capacity.lock();
         capacity.map(|capacity| capacity.saturating_sub(self.pending()))
     }
 
@@ -215,7 +215,7 @@ async fn cancelled_waiter_sends_nothing_to_the_primaries() {
     let first = first.await.expect("no panic");
     assert!(is_granted(&first));
     assert_eq!(fixture.pending().await, [1; 3]);
-    let pending = fixture.nodes[0].pending.lock().expect("no panic").iter().all(|one| *one.resource() == resource("c"));
+    let pending = fixture.nodes[0].pending.lock().iter().all(|one| *one.resource() == resource("c"));
     assert!(pending, "nothing is sent for the cancelled request");
     fixture.answer();
     assert!(is_granted(&next.await.expect("no panic")));

@@ -3,7 +3,7 @@
 //! An extension may have a *deadline*. A late success is as good as an early one, so it then waits and retries until that
 //! time instead of `node_timeout_ms`. Only a deadline that is the end of the holder's validity permits a reclaim.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, mem};
 
@@ -566,7 +566,7 @@ impl<'a> Widening<'a> {
 
     pub(crate) fn set(&mut self, extra: usize) {
         if extra != self.extra {
-            let mut total = self.coordinator.keeping.widened_by.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut total = self.coordinator.keeping.widened_by.lock();
             *total = *total + extra - std::mem::replace(&mut self.extra, extra);
             self.coordinator.nodes.iter().for_each(|node| node.widen_window(*total));
         }

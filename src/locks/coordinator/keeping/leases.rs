@@ -23,10 +23,11 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::convert::identity;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dashmap::DashSet;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::renewals::rate;
@@ -98,8 +99,7 @@ impl BoundLock {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, BoundLockState> {
-        // Nothing that runs under it panics.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -176,7 +176,7 @@ impl Leases {
         });
         let held = Arc::new(BoundLock { name, session, notify, number, state });
         held.session.bind(&held);
-        self.listening().insert(self.listener_key(&held), Arc::clone(&held));
+        self.listening.lock().insert(self.listener_key(&held), Arc::clone(&held));
         self.count.fetch_add(1, Ordering::SeqCst);
         self.bound.insert(ByName(Arc::clone(&held)));
         held
@@ -184,7 +184,7 @@ impl Leases {
 
     /// Cancels the renewal timer of a session lock that has ended, and stops counting it against the limits.
     pub(crate) fn retire(&self, held: &Arc<BoundLock>) {
-        self.listening().remove(&self.listener_key(held));
+        self.listening.lock().remove(&self.listener_key(held));
         let slot = {
             let mut state = held.lock();
             self.set_timer_at(held, &mut state, None);
@@ -210,7 +210,7 @@ impl Leases {
     /// Returns the session locks named `resource`. A hash collision may occasionally add another lock.
     pub(crate) fn listeners_of(&self, resource: &Resource) -> Vec<Arc<BoundLock>> {
         let first = self.hasher.hash_one(resource) & !NUMBER_MASK;
-        self.listening().range(first..=first | NUMBER_MASK).map(|(_, held)| Arc::clone(held)).collect()
+        self.listening.lock().range(first..=first | NUMBER_MASK).map(|(_, held)| Arc::clone(held)).collect()
     }
 
     fn listener_key(&self, held: &BoundLock) -> u64 {
@@ -227,7 +227,7 @@ impl Leases {
     /// Sets the renewal timer of a session lock to `at`, or removes the timer if `at` is `None`.
     pub(crate) fn set_timer_at(&self, held: &Arc<BoundLock>, state: &mut BoundLockState, at: Option<Moment>) {
         let at = at.unwrap_or(Moment::END);
-        let mut timers = self.timers();
+        let mut timers = self.timers.lock();
         let previous = std::mem::replace(&mut state.timer_at, at);
         if previous != Moment::END {
             timers.remove(&(previous, held.number));
@@ -244,13 +244,13 @@ impl Leases {
 
     /// Returns when the earliest renewal timer fires, or `None` if no timer is set.
     pub(crate) fn next(&self) -> Option<Moment> {
-        self.timers().first_key_value().map(|((at, _), _)| *at)
+        self.timers.lock().first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Removes and returns up to `max` session locks whose renewal timers are due. If any is due, those due shortly
     /// afterwards are included, so that their renewals are sent in one batch.
     pub(crate) fn take_due(&self, now: Moment, max: usize) -> Vec<Arc<BoundLock>> {
-        let mut timers = self.timers();
+        let mut timers = self.timers.lock();
         let mut due = Vec::new();
         if timers.first_key_value().is_some_and(|((at, _), _)| *at <= now) {
             let soon = now.after(RENEWAL_SLACK);
@@ -266,14 +266,6 @@ impl Leases {
     /// Waits until a session lock's renewal timer is set earlier than all others.
     pub(crate) async fn first_timer_changed(&self) {
         self.first_timer_changed.notified().await;
-    }
-
-    fn listening(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<BoundLock>>> {
-        self.listening.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn timers(&self) -> MutexGuard<'_, BTreeMap<(Moment, u64), Arc<BoundLock>>> {
-        self.timers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -457,8 +449,7 @@ impl LockSession {
     }
 
     fn lock(&self) -> MutexGuard<'_, LockSessionState> {
-        // Poisoning can be ignored: no update leaves the state inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

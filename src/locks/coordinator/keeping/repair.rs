@@ -20,11 +20,12 @@
 //! `minority_decisions` counts the releases and the refusals of adopted locks that rest on this rule.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh64::xxh64;
@@ -141,7 +142,7 @@ impl Repairs {
     }
 
     fn with<R>(&self, change: impl FnOnce(&mut HashMap<Name, Registered>) -> R) -> R {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         let result = change(&mut running);
         self.count.store(running.len(), Ordering::SeqCst);
         result

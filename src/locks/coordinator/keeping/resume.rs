@@ -4,7 +4,7 @@
 //! load balancer delivers late. The lock moves all the same, since a connection pool does that too. But the newer
 //! connection becomes its *heir*: it gets the lock back if the older one ends first, and is told of a loss.
 
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use super::leases::BoundLock;
 use crate::coordinator::{Binding, Coordinator, Extended, LockSession, ReserveError, Retry};
@@ -44,7 +44,7 @@ impl Coordinator {
         let mut extended = Arc::clone(&self).extend_on(caller, resource.clone(), token.clone(), ttl, retry).await;
         let Extended::Extended(extension) = &mut extended else { return Ok(extended) };
 
-        let _turn = self.keeping.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.keeping.leases.resuming.lock();
         // Nothing would end the renewals for a connection that has closed meanwhile.
         if session.has_left() {
             return Ok(extended);
@@ -81,7 +81,7 @@ impl Coordinator {
     /// Moves a lock whose connection gives it up to its heir. Returns false if it has none.
     pub(super) fn return_to_heir(&self, held: &Arc<BoundLock>) -> bool {
         let Some((session, notify)) = held.session.take_heir(held).and_then(Heir::connected) else { return false };
-        let _turn = self.keeping.leases.resuming.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.keeping.leases.resuming.lock();
         let mut lease = held.lock().lease.clone();
         if self.end_lease(held)
             // The limits admitted this lock before.

@@ -7,10 +7,11 @@
 //! A `renew` line's `until_ms` is a minute to an hour after its `expires_ms`. A proxy that stops logs the exact expiry
 //! in both fields.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dashmap::DashMap;
+use parking_lot::RwLock;
 
 use crate::adopt::holder_in;
 use crate::coordinator::Identity;
@@ -138,13 +139,13 @@ impl History {
 
     /// Logs the locks that match `patterns` from now on. The last lines of other holds stay as they are.
     pub(super) fn set_patterns(&self, patterns: &[String]) {
-        *self.patterns.write().unwrap_or_else(PoisonError::into_inner) = patterns.iter().collect();
+        *self.patterns.write() = patterns.iter().collect();
         self.holds.retain(|name, _| self.covers(&name.resource));
     }
 
     fn covers(&self, resource: &Resource) -> bool {
         let name = resource.lock_name();
-        self.patterns.read().unwrap_or_else(PoisonError::into_inner).matches(name)
+        self.patterns.read().matches(name)
     }
 
     /// Returns the name of the hold that `record` stands for, or `None` if the history does not cover the lock.

@@ -15,10 +15,10 @@
 use std::array;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::coordinator::AcquireRequest;
 use crate::coordinator::acquire::Attempt;
@@ -107,7 +107,7 @@ impl LockStats {
     pub fn collect(&self, now: Moment) -> Vec<(&PatternStats, HeldNow)> {
         let mut all: Vec<_> = self.patterns.iter().map(|stats| (stats, HeldNow::default())).collect();
         for shard in &self.shards {
-            let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shard = shard.lock();
             self.sweep(&mut shard, now);
             for hold in shard.holds.values() {
                 let (_, held) = &mut all[hold.pattern];
@@ -241,8 +241,7 @@ impl LockStats {
     fn shard(&self, key: u64) -> MutexGuard<'_, Shard> {
         // A middle byte, because the hash map uses the lowest and the highest bits.
         let index = usize::from(key.to_le_bytes()[4]) % SHARDS;
-        // Nothing that runs under this mutex panics.
-        self.shards[index].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[index].lock()
     }
 }
 

@@ -4,8 +4,8 @@
 //! out, which keeps a table update off the path of the plain commands.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh64::xxh64;
 
 use super::holds::KnownGrant;
@@ -58,7 +58,7 @@ impl OwnedGrants {
     /// Forgets the grants that have expired.
     pub(super) fn sweep(&self, now: Moment) {
         for shard in &self.shards {
-            shard.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, (_, expires_at)| *expires_at > now);
+            shard.lock().retain(|_, (_, expires_at)| *expires_at > now);
         }
     }
 
@@ -70,7 +70,7 @@ impl OwnedGrants {
     }
 
     fn shard(&self, id: u64) -> MutexGuard<'_, Shard> {
-        self.shards[usize::from(id.to_le_bytes()[0]) % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[usize::from(id.to_le_bytes()[0]) % SHARDS].lock()
     }
 }
 

@@ -4,8 +4,9 @@
 //! released. A proxy that knows of no waiters does not take it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use xxhash_rust::xxh64::xxh64;
@@ -127,8 +128,7 @@ impl WaitQueues {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing that runs under this lock panics.
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.queues.set_time(self.clock.now());
         state
     }

@@ -4,10 +4,11 @@
 //! after a sample of their shared grants, and admit no new readers while it exists.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::coordinator::acquire::{Attempt, AttemptOptions};
@@ -37,14 +38,6 @@ impl WriterSigns {
             own: Mutex::default(),
         }
     }
-
-    fn own(&self) -> MutexGuard<'_, HashMap<Resource, Attempt>> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn watched(&self) -> MutexGuard<'_, HashSet<Resource>> {
-        self.watched.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Coordinator {
@@ -57,11 +50,11 @@ impl Coordinator {
 
         let ttl = Ttl::clamped(SIGN_TTL_MS).min(self.rules.max_ttl);
         let sign = self.start_attempt(&AcquireRequest::plain(lock.writer_sign(), ttl), AttemptOptions::default());
-        self.signs.own().insert(lock, sign);
+        self.signs.own.lock().insert(lock, sign);
     }
 
     pub(super) fn take_down_sign(&self, lock: &Resource) {
-        self.signs.own().remove(lock);
+        self.signs.own.lock().remove(lock);
     }
 
     /// Looks for signs in the background, if it is time for a sample. Readers were granted `locks` at `now`.
@@ -69,7 +62,7 @@ impl Coordinator {
         let next = &self.signs.next_sample_micros;
         if now.as_micros() >= next.load(Ordering::Relaxed) {
             next.store(now.after(READ_INTERVAL).as_micros(), Ordering::Relaxed);
-            for lock in locks.filter(|lock| self.signs.watched().insert((*lock).clone())) {
+            for lock in locks.filter(|lock| self.signs.watched.lock().insert((*lock).clone())) {
                 tokio::spawn(self.clock.host(Arc::clone(self).watch_sign(lock.clone())));
             }
         }
@@ -86,7 +79,7 @@ impl Coordinator {
             }
             self.queues.change(|queues| queues.handle_sign_gone(&lock));
         }
-        self.signs.watched().remove(&lock);
+        self.signs.watched.lock().remove(&lock);
     }
 
     async fn has_sign(self: &Arc<Self>, lock: &Resource) -> bool {

@@ -8,9 +8,10 @@
 
 use std::fmt;
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::timeout;
 
@@ -84,7 +85,7 @@ impl Locator {
     /// Returns the primary's current server without waiting. It is still unknown if the first lookup has not
     /// finished.
     pub(crate) fn current(&self) -> Arc<Location> {
-        Arc::clone(&locked(&self.current))
+        Arc::clone(&self.current.lock())
     }
 
     /// Returns the primary's current server, waiting for the first lookup if necessary.
@@ -112,11 +113,11 @@ impl Locator {
     }
 
     pub(crate) fn slot_owner(&self) -> Option<SlotOwner> {
-        locked(&self.slot_owner).clone()
+        self.slot_owner.lock().clone()
     }
 
     pub(crate) fn set_owner(&self, owner: SlotOwner) {
-        *locked(&self.slot_owner) = Some(owner);
+        *self.slot_owner.lock() = Some(owner);
     }
 
     /// Makes `server` the primary's current server (or lookup error). If that is a change, the connections to the
@@ -126,19 +127,19 @@ impl Locator {
     }
 
     pub(crate) fn take_cause_of_move(&self) -> Option<QuarantineReason> {
-        locked(&self.cause_of_move).take()
+        self.cause_of_move.lock().take()
     }
 
     /// Like [`set`](Self::set), with the `cause` to report if the server is another.
     pub(crate) fn set_because(&self, server: Result<Endpoint, NoVoteReason>, cause: QuarantineReason) {
-        let mut current = locked(&self.current);
+        let mut current = self.current.lock();
         if current.server.as_ref() == Some(&server) {
             return;
         }
         match (current.address(), &server) {
             (Some(from), Ok(to)) => {
                 tracing::warn!(target: LOG_TARGET, primary = %self, %from, to = %to.address, "primary {cause}");
-                *locked(&self.cause_of_move) = Some(cause);
+                *self.cause_of_move.lock() = Some(cause);
             }
             (None, Ok(at)) => tracing::info!(target: LOG_TARGET, primary = %self, at = %at.address, "primary located"),
             (_, Err(_)) => {}
@@ -148,7 +149,7 @@ impl Locator {
 
     /// Ends the connections to `location`, so that they resolve its name again. Returns `false` if it is outdated already.
     pub(crate) fn renew(&self, location: &Arc<Location>) -> bool {
-        let mut current = locked(&self.current);
+        let mut current = self.current.lock();
         let is_current = Arc::ptr_eq(&current, location);
         if is_current {
             replace(&mut current, location.server.clone());
@@ -185,11 +186,11 @@ impl Location {
     }
 
     pub(crate) fn reached(&self) -> Option<Reached> {
-        locked(&self.reached).clone()
+        self.reached.lock().clone()
     }
 
     pub(crate) fn set_reached(&self, reached: Option<Reached>) {
-        *locked(&self.reached) = reached;
+        *self.reached.lock() = reached;
     }
 
     /// Whether the primary is located through Sentinel, a cluster or a host name, so that it can move to another server.
@@ -218,8 +219,4 @@ impl Location {
             None => pending().await,
         }
     }
-}
-
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

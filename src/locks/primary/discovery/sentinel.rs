@@ -12,13 +12,12 @@
 //! Each sentinel is queried once a second, in case the announcement of a failover is lost. If they disagree, the newest
 //! configuration epoch wins. The proxy moves to a master with an older epoch only if at least half of them reply.
 
-use std::sync::Mutex;
-
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::locator::{Locator, locked};
+use super::locator::Locator;
 use crate::clock::Clock;
 use crate::limits::{SENTINEL_CONFIRMATION, SENTINEL_INTERVAL, SENTINEL_SERVERS};
 use crate::lock::Moment;
@@ -118,7 +117,7 @@ impl Follower<'_> {
         if let Ok((report, _)) = &reply {
             self.warn_of_gaps(report);
         }
-        let mut reports = locked(&self.reports);
+        let mut reports = self.reports.lock();
         let was_failing = reports.errors().is_some();
         reports.record(index, reply);
         let errors = reports.errors();
@@ -155,11 +154,11 @@ impl Follower<'_> {
                 () = self.is_in_doubt.notified() => {}
             }
             let asked = self.clock.now();
-            let Some((master, replicas)) = locked(&self.reports).in_doubt(asked) else { continue };
+            let Some((master, replicas)) = self.reports.lock().in_doubt(asked) else { continue };
             let replicas: Vec<Endpoint> = replicas.into_iter().map(|replica| self.service.server(replica)).collect();
             let server = self.service.server(master.clone());
             let follows = join_all(replicas.iter().map(|replica| client.follows(replica, &server))).await;
-            let mut reports = locked(&self.reports);
+            let mut reports = self.reports.lock();
             if reports.master.as_ref().is_some_and(|current| current.address == master) {
                 reports.confirmation = reports.confirmation.max(Confirmation::by_replicas(&follows, asked));
                 self.report_confirmation(&reports);

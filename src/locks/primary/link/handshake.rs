@@ -30,10 +30,10 @@
 //!
 //! The manual's ACL rules refuse none of the proxy's commands, so an operator can alert on `ACL LOG`.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redis::{InfoDict, Pipeline, RedisResult, Value};
 
 use super::barrier::BARRIER;
@@ -59,9 +59,8 @@ use crate::protocol::{Answer, info_field, parse_integer};
 
 const LOG_TARGET: &str = "redlock_proxy::primary::link::handshake";
 
-/// The name of the proxy's connections to primaries in `CLIENT LIST`. Proxies of 0.9.0 delay or refuse a refill beside
-/// `redlock-proxy` and `redlock-proxy/2`, and write no key blocker beside `redlock-proxy/3`.
-const CLIENT_NAME: &str = "redlock-proxy/5";
+/// The name of the proxy's connections to primaries in `CLIENT LIST`.
+const CLIENT_NAME: &str = "redlock-proxy";
 
 const SET_NAME: &[&[u8]] = &[b"CLIENT", b"SETNAME", CLIENT_NAME.as_bytes()];
 const CLIENT_ID: &[&[u8]] = &[b"CLIENT", b"ID"];
@@ -458,7 +457,7 @@ impl ServerRuns {
 
     /// The run id of each primary, in configuration order.
     pub(crate) fn snapshot(&self) -> Vec<Option<String>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.runs.lock().clone()
     }
 
     /// Records that the server at `node` has the run id `run`, and returns whether that process is unchanged, new, or
@@ -467,7 +466,7 @@ impl ServerRuns {
     /// The first address to report a run id gets the vote, and keeps it while its connection is down, so that no lock
     /// operation counts the server under both addresses.
     pub(crate) fn claim(&self, node: NodeId, run: &str) -> Claim {
-        let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut runs = self.runs.lock();
         let other = runs.iter().position(|claimed| claimed.as_deref() == Some(run));
         match other.and_then(NodeId::new) {
             Some(same) if same == node => Claim::Same,

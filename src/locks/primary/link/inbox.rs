@@ -6,10 +6,11 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -89,7 +90,7 @@ impl Inbox {
             self.counters.withdrawals_pending.increment();
         }
         let refusal = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let reason = match &state.closed_reason {
                 Some(reason) => Some(reason.clone()),
                 None => (state.queue.len() + self.unanswered.load(Ordering::Relaxed) >= self.capacity)
@@ -130,7 +131,7 @@ impl Inbox {
         if operation.is_follow_up() {
             return self.settled();
         }
-        self.add_pending(&mut self.lock(), operation);
+        self.add_pending(&mut self.state.lock(), operation);
     }
 
     /// Decrements the count of outstanding lock releases, after one was answered, has expired, or was dropped.
@@ -142,7 +143,7 @@ impl Inbox {
     /// new operation. `allowed` is given the number available, and returns how many to take. Returns `None` once none
     /// is left.
     pub(crate) fn take_earlier_releases(&self, allowed: impl FnOnce(usize) -> usize) -> Option<Vec<PendingRelease>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.earlier == 0 {
             return None;
         }
@@ -161,7 +162,7 @@ impl Inbox {
     /// Moves all queued operations to `queue`, followed by as many releases awaiting a retry as capacity allows. The
     /// releases go last because the acquires that they undo may still be among the queued operations.
     pub(crate) fn take(&self, queue: &mut VecDeque<Queued>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let taken = self.hand_over(&mut state, queue);
         let free_slots = self.capacity.saturating_sub(taken).min(PENDING_RELEASE_BATCH);
         while free_slots > 0 && !state.pending.is_empty() {
@@ -176,7 +177,7 @@ impl Inbox {
 
     /// Returns whether any lock releases await a retry and the link has capacity to send them.
     pub(crate) fn has_capacity_for_pending(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         !state.pending.is_empty() && state.queue.len() + self.unanswered.load(Ordering::Relaxed) < self.capacity
     }
 
@@ -194,7 +195,7 @@ impl Inbox {
     /// Moves all queued operations to `queue`. Releases that await a retry stay in the inbox, where their number is
     /// bounded.
     pub(crate) fn take_queued(&self, queue: &mut VecDeque<Queued>) {
-        self.hand_over(&mut self.lock(), queue);
+        self.hand_over(&mut self.state.lock(), queue);
     }
 
     /// Appends all queued operations to `queue` and counts them as unanswered. Returns the new unanswered count.
@@ -212,7 +213,7 @@ impl Inbox {
 
     /// Makes the queue accept operations again, because a connection to the primary has been established.
     pub(crate) fn open(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.closed_reason = None;
         state.earlier = state.pending.len();
     }
@@ -220,7 +221,7 @@ impl Inbox {
     /// Stops accepting operations: those already queued and all later ones fail as unsent, with `reason`.
     pub(crate) fn disconnect(&self, reason: &NoVoteReason) {
         let queued = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.closed_reason = Some(reason.clone());
             state.earlier = 0;
             let now = self.clock.now();
@@ -295,7 +296,7 @@ impl Inbox {
     /// or `None` while disconnected.
     pub(crate) fn free_slots(&self) -> Option<isize> {
         let taken = {
-            let state = self.lock();
+            let state = self.state.lock();
             if state.closed_reason.is_some() {
                 return None;
             }
@@ -308,12 +309,12 @@ impl Inbox {
     /// Publishes since when the connection has been waiting for data from the primary; `None` if no request is in
     /// flight.
     pub(crate) fn set_waits_since(&self, since: Option<Instant>) {
-        *self.waits_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+        *self.waits_since.lock() = since;
     }
 
     /// Returns how long the server has sent nothing while requests were in flight.
     pub(crate) fn silent_for(&self) -> Duration {
-        let since = *self.waits_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.waits_since.lock();
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
@@ -323,41 +324,33 @@ impl Inbox {
     }
 
     pub(crate) fn notify_on_capacity(&self, on_room: Arc<Notify>) {
-        self.capacity_watchers.lock().unwrap_or_else(PoisonError::into_inner).push(on_room);
+        self.capacity_watchers.lock().push(on_room);
     }
 
     fn notify_watchers(&self) -> bool {
         let is_awaited = self.is_awaited.swap(false, Ordering::SeqCst);
         if is_awaited {
-            self.capacity_watchers
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .iter()
-                .for_each(|on_room| on_room.notify_one());
+            self.capacity_watchers.lock().iter().for_each(|on_room| on_room.notify_one());
         }
         is_awaited
     }
 
     /// Returns the number of queued plus unanswered operations.
     pub(crate) fn len(&self) -> usize {
-        let queued = self.lock().queue.len();
+        let queued = self.state.lock().queue.len();
         queued + self.unanswered.load(Ordering::Relaxed)
     }
 
     /// Whether an operation is queued, or a release awaits a retry.
     pub(crate) fn has_work(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         !state.queue.is_empty() || !state.pending.is_empty()
     }
 
     /// Whether no operation is queued or unanswered, and no release awaits a retry.
     pub(crate) fn is_drained(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.queue.is_empty() && state.pending.is_empty() && self.unanswered.load(Ordering::Relaxed) == 0
-    }
-
-    fn lock(&self) -> MutexGuard<'_, InboxState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn add_pending(&self, state: &mut InboxState, operation: &Operation) {

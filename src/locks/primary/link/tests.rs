@@ -1,10 +1,11 @@
 //! Tests of running links, using scripted servers.
 
 use std::pin::pin;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::task::{Context, Wake, Waker};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use support::{Action, ScriptedNode};
 
 use super::*;
@@ -26,7 +27,7 @@ impl Ballot<AcquireVote> for Fragile {
 
     fn cast(&self, _node: NodeId, vote: AcquireVote, _reason: Option<NoVoteReason>) {
         assert_ne!(vote, AcquireVote::Silent, "a bug");
-        self.0.lock().expect("the panic happens before the mutex is locked").push(vote);
+        self.0.lock().push(vote);
     }
 }
 
@@ -65,11 +66,11 @@ async fn panic_affects_only_one_link_which_reconnects() {
     support::eventually(lost, "the link to be lost").await;
     assert_eq!(primaries.nodes()[0].last_error().as_deref(), Some("internal error"));
     primaries.nodes()[1..].iter().for_each(|node| round.ask(&**node));
-    let answered = async || round.0.lock().expect("the mutex is not poisoned").len() == 2;
+    let answered = async || round.0.lock().len() == 2;
     support::eventually(answered, "the others to answer").await;
     support::eventually(async || primaries.voting() == 3, "the link to come back").await;
     round.ask(&*primaries.nodes()[0]);
-    support::eventually(async || round.0.lock().expect("the mutex is not poisoned").len() == 3, "it to answer").await;
+    support::eventually(async || round.0.lock().len() == 3, "it to answer").await;
 }
 
 /// Observes a primary at the moment of a wake-up, as a task on another thread could.
@@ -116,6 +117,6 @@ fn replies_that_arrive_during_a_stall_do_not_time_out() {
         std::thread::sleep(TIMEOUT);
 
         primaries.drained().await;
-        assert_eq!(*round.0.lock().expect("the mutex is not poisoned"), vec![AcquireVote::Granted; nodes.len()]);
+        assert_eq!(*round.0.lock(), vec![AcquireVote::Granted; nodes.len()]);
     });
 }

@@ -19,10 +19,8 @@
 //! - `is-granted:<hash>` asks whether the `RMLOCK` whose token has this hash was granted, and `granted:<hash>` answers
 //!   that it was.
 //! - `adoption`: a message about adoption takes the place of the lock.
-//! - `waiting`, `kept-out`, `let-in`: sent by 0.9.0, and ignored.
 //!
-//! Pub/sub ignores databases, so `<set>` is a hash of `set_name` and the database, and other sets ignore the notice. A
-//! notice may lack `;@<set>`.
+//! Pub/sub ignores databases, so `<set>` is a hash of `set_name` and the database, and other sets ignore the notice.
 
 use std::fmt::{self, Write};
 

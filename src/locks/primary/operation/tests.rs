@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 
 use super::*;
 use crate::limits::HOLDER_BYTES;
@@ -89,7 +90,7 @@ impl<V: Send> Ballot<V> for Recorder<V> {
     }
 
     fn cast(&self, _node: NodeId, vote: V, reason: Option<NoVoteReason>) {
-        let before = self.0.lock().expect("no test panics in here").replace((vote, reason));
+        let before = self.0.lock().replace((vote, reason));
         assert!(before.is_none(), "a second vote was cast");
     }
 }
@@ -105,7 +106,7 @@ fn node() -> NodeId {
 }
 
 fn recorded<V>(recorder: &Recorder<V>) -> (V, Option<NoVoteReason>) {
-    recorder.0.lock().expect("no test panics in here").take().expect("a vote was cast")
+    recorder.0.lock().take().expect("a vote was cast")
 }
 
 fn resource() -> Resource {
@@ -381,7 +382,7 @@ impl Ballot<AcquireVote> for Reported {
     fn cast(&self, _node: NodeId, _vote: AcquireVote, _trouble: Option<NoVoteReason>) {}
 
     fn report_ttl(&self, _node: NodeId, left: Option<Duration>) {
-        self.0.lock().expect("no test panics in here").push(left);
+        self.0.lock().push(left);
     }
 }
 
@@ -412,7 +413,7 @@ fn queue_head_also_asks_for_the_remaining_ttl() {
     answered(&mut asks(), MODERN, [held(), Answer::Integer(-2)]);
     answered(&mut asks(), MODERN, [error("BUSY"), error("BUSY")]);
     let millis = |millis| Some(Duration::from_millis(millis));
-    assert_eq!(*reported.0.lock().expect("no panic"), [millis(250), millis(0), None, millis(0), None]);
+    assert_eq!(*reported.0.lock(), [millis(250), millis(0), None, millis(0), None]);
 }
 
 #[test]

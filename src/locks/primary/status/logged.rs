@@ -1,8 +1,8 @@
 //! Remembers what was logged about a primary. Each of its links observes the same events, and only the first logs them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 /// A server may word each of its errors differently.
+use parking_lot::Mutex;
+
 const MAX_FINDINGS: usize = 32;
 
 /// What the links to one primary have logged about it.
@@ -21,7 +21,7 @@ impl Logged {
     /// Records that a link has entered `state`. Returns `false` if another link has just reported the same state.
     pub(crate) fn is_new_state(&self, state: impl Into<String>) -> bool {
         let state = state.into();
-        let mut entries = self.entries();
+        let mut entries = self.0.lock();
         let is_new = entries.state != state;
         entries.state = state;
         is_new
@@ -31,7 +31,7 @@ impl Logged {
     /// the same since a connection was last lost.
     pub(crate) fn is_new_finding(&self, finding: impl Into<String>) -> bool {
         let finding = finding.into();
-        let mut entries = self.entries();
+        let mut entries = self.0.lock();
         let is_new = entries.findings.len() < MAX_FINDINGS && !entries.findings.contains(&finding);
         entries.findings.extend(is_new.then_some(finding));
         is_new
@@ -39,10 +39,6 @@ impl Logged {
 
     /// Forgets the findings when a connection is lost, because the next one may reach another server.
     pub(crate) fn forget_findings(&self) {
-        self.entries().findings.clear();
-    }
-
-    fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().findings.clear();
     }
 }

@@ -3,17 +3,17 @@
 //! A rehearsal cannot know the settings with which a server will come back, or that another proxy uses a primary as its
 //! upstream. For `shared_host`, hosts are compared as written, and a set on one loopback address is exempt.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::health::{Cause, Obstacle};
 use crate::limits::{OBSTACLE_LOG_INTERVAL, REHEARSAL_INTERVAL, REHEARSAL_PAUSE_FACTOR, REHEARSAL_TIMEOUT};
 use crate::lock::{NodeId, Resource, Token};
 use crate::net::naming_command;
-use crate::primary::discovery::locator::locked;
 use crate::primary::link::Settings;
 use crate::primary::link::wire::Wire;
 use crate::primary::members::Membership;
@@ -44,7 +44,7 @@ impl Rehearsals {
     }
 
     pub(crate) fn finding(&self) -> Option<Obstacle> {
-        locked(&self.finding).clone()
+        self.finding.lock().clone()
     }
 }
 
@@ -65,15 +65,15 @@ impl Primaries {
             Ok(uneven) => (uneven, None),
             Err(obstacle) => (Vec::new(), Some(obstacle)),
         };
-        *locked(&self.rehearsals.uneven) = uneven;
-        *locked(&self.rehearsals.finding) = finding;
+        *self.rehearsals.uneven.lock() = uneven;
+        *self.rehearsals.finding.lock() = finding;
         *began = Some(now);
         self.judge(false).obstacles
     }
 
     /// Returns the records that the last rehearsal saw on only some of the voters, or for longer on some.
     pub(crate) fn uneven_records(&self) -> Vec<(Resource, Token)> {
-        locked(&self.rehearsals.uneven).clone()
+        self.rehearsals.uneven.lock().clone()
     }
 
     /// Keeps the finding current for the status page and the metrics.

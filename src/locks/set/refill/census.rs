@@ -4,13 +4,12 @@
 //! may store a copy of it. So a key on a minority is left out if anything suggests that it is such a copy.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use xxhash_rust::xxh64::xxh64;
 
-use super::locked;
 use super::scope::token_digits;
 use crate::limits::REPAIRS;
 use crate::lock::stray::outlasts_lock;
@@ -54,7 +53,7 @@ impl Census {
     pub(super) fn enter(&self, node: NodeId, key: &[u8], record: &[u8]) {
         let Some((name, token)) = parse(key, record) else { return };
 
-        let Seen { incomplete, has_overflowed, held, blocked, .. } = &mut *locked(&self.seen);
+        let Seen { incomplete, has_overflowed, held, blocked, .. } = &mut *self.seen.lock();
         let is_full = incomplete.len() >= REPAIRS && !incomplete.contains_key(&name);
         if is_full {
             *has_overflowed = true;
@@ -88,35 +87,35 @@ impl Census {
 
         let is_outlasting = lefts.last().is_some_and(|longest| outlasts_lock(*longest, lefts[lefts.len() / 2]));
         if is_outlasting && !AdoptedRecord::marks_release(record) {
-            let outlasting = &mut locked(&self.seen).outlasting;
+            let outlasting = &mut self.seen.lock().outlasting;
             outlasting.extend(parse(key, record).filter(|_| outlasting.len() < REPAIRS));
         }
     }
 
     pub(super) fn note_data(&self, node: NodeId) {
-        locked(&self.seen).with_data.insert(node);
+        self.seen.lock().with_data.insert(node);
     }
 
     pub(super) fn has_data(&self, node: NodeId) -> bool {
-        locked(&self.seen).with_data.contains(node)
+        self.seen.lock().with_data.contains(node)
     }
 
     /// Notes that an entered key has no expiry, and so is no record.
     pub(super) fn note_lasting(&self, node: NodeId, key: &Bytes) {
         self.note_data(node);
-        locked(&self.seen).lasting.entry(key.clone()).or_default().insert(node);
+        self.seen.lock().lasting.entry(key.clone()).or_default().insert(node);
     }
 
     /// Returns the keys of the records that `node` has, and another voter lacks.
     pub(super) fn incomplete_on(&self, node: NodeId) -> Vec<Bytes> {
-        let seen = locked(&self.seen);
+        let seen = self.seen.lock();
         let on_node = seen.incomplete.iter().filter(|(_, (_, nodes))| nodes.contains(node));
         on_node.map(|((resource, _), _)| Bytes::copy_from_slice(resource.as_bytes())).collect()
     }
 
     pub(crate) fn uneven(self) -> Vec<(Resource, Token)> {
         let Seen { mut incomplete, mut outlasting, has_overflowed, held, blocked, with_data, lasting } =
-            std::mem::take(&mut *locked(&self.seen));
+            std::mem::take(&mut *self.seen.lock());
         // Only a record that all voters have is certainly no application's key.
         outlasting.retain(|name, _| !has_overflowed && !incomplete.contains_key(name));
         incomplete.retain(|(resource, _), (_, nodes)| {

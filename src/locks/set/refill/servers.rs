@@ -5,17 +5,18 @@
 //! every request ends by reading the clock and the marker, and is validated by the same rules. Apart from `SCAN`, a
 //! refill needs no ACL permissions beyond those for locks. It uses `STRLEN`, if allowed, to avoid reading large values.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::veto::{VETO_KEY, VETO_OFF, VETO_UPSTREAM, is_upstream_a_primary};
-use super::{Edit, RefillError, RefillProgress, RefillScope, RefillStatus, Refilled, Refiller, Stored, calls, locked};
+use super::{Edit, RefillError, RefillProgress, RefillScope, RefillStatus, Refilled, Refiller, Stored, calls};
 use crate::clock::Clock;
 use crate::limits::{
     COUNTERS_SCAN_BATCH, HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG,
@@ -172,11 +173,11 @@ pub(crate) fn refiller(
 
 impl RefillWire {
     pub(crate) fn status(&self) -> Option<RefillStatus> {
-        locked(&self.status).clone()
+        self.status.lock().clone()
     }
 
     fn session(&self) -> MutexGuard<'_, Session> {
-        locked(&self.session)
+        self.session.lock()
     }
 
     /// Sends `count` encoded commands to the primary `node`, followed by reads of its clock and marker. Returns the
@@ -421,14 +422,14 @@ impl RefillWire {
     async fn is_own_upstream_a_primary(&self) -> bool {
         let Some(upstream) = &self.upstream else { return false };
         let runs = self.servers[self.node.index()].server_runs.snapshot();
-        let cached = locked(&self.upstream_check).clone();
+        let cached = self.upstream_check.lock().clone();
         if let Some((is_primary, ..)) =
             cached.filter(|(_, at, before)| *before == runs && at.elapsed() < REFILL_UPSTREAM_CACHE)
         {
             return is_primary;
         }
         let is_primary = is_upstream_a_primary(upstream, &self.servers).await;
-        *locked(&self.upstream_check) = Some((is_primary, Instant::now(), runs));
+        *self.upstream_check.lock() = Some((is_primary, Instant::now(), runs));
         is_primary
     }
 
@@ -635,7 +636,7 @@ impl RefillWire {
             || self.members.read(|known| known.wait(self.clock.now())).is_some_and(|wait| !wait.follows_loss());
         let status = status.filter(|it| !matches!(it, RefillStatus::Blocked(RefillError::FewSources(..))) || !is_new());
 
-        let before = std::mem::replace(&mut *locked(&self.status), status.clone());
+        let before = std::mem::replace(&mut *self.status.lock(), status.clone());
         if is_barred(before.as_ref()) != is_barred(status.as_ref()) {
             self.members.change(|known| known.set_unrefillable(self.node, is_barred(status.as_ref())));
         }
@@ -682,7 +683,7 @@ impl Pacer {
         let interval = REFILL_REQUEST_INTERVAL * REFILL_PACED_LOCKS / locks;
         let now = Instant::now();
         let due = {
-            let mut due = locked(&self.due);
+            let mut due = self.due.lock();
             *due = (*due + interval).max(now.checked_sub(REFILL_MAX_LAG).unwrap_or(now));
             *due
         };

@@ -5,11 +5,11 @@ fn times_are_written_with_their_unit() {
     for (text, ms) in [("500ms", 500), ("30s", 30_000), ("10m", 600_000), ("1h30m", 5_400_000), (" 2d ", 172_800_000)] {
         assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
     }
-    for (text, ms) in [("0", 0), ("0s", 0), ("5min", 300_000), ("30 s", 30_000), ("1.5s", 1_500), ("30s1m", 90_000)] {
+    for (text, ms) in [("0", 0), ("0s", 0), ("5min", 300_000), ("30 s", 30_000), ("1.5s", 1_500), ("0.001h", 3_600)] {
         assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
     }
-    let too_long = ["99999999999999999999s", "18446744073709551615s", "18446744073709551615d"];
-    for invalid in ["", "30", "s", "-5s", "1,5s", "10x", "30s5", "5M", "500us"].into_iter().chain(too_long) {
+    let too_long = ["99999999999999999999s", "18446744073709551615s", "18446744073709551615s 1000ms"];
+    for invalid in ["", "30", "s", "-5s", "1,000s", "10x", "30s5", "5M", "500us"].into_iter().chain(too_long) {
         let error = duration(invalid).expect_err(invalid);
         assert!(error.contains("write 500ms, 30s, 10m"), "{error}");
     }

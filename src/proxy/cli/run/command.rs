@@ -12,19 +12,17 @@
 //! workers stop. Only a lost lock or a timeout signals the whole tree at once.
 
 use std::ffi::OsString;
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
-use std::{fs, io};
 
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpgid, getpid, kill_process, kill_process_group,
-    wait, waitid,
-};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, kill_process, kill_process_group, wait};
 
 use super::RunEnd;
 use super::nesting::JobLocks;
+use super::processes::{Process, descendants, processes};
 use crate::cli::exec;
 
 /// Whether this system supports subreapers, so that orphaned descendants are reparented to this process.
@@ -216,13 +214,6 @@ impl CommandTree {
     }
 }
 
-/// Whether a child has exited or stopped. It is left for [`CommandTree::change`] to reap.
-pub(super) fn has_changed_child() -> bool {
-    let changes = WaitIdOptions::EXITED | WaitIdOptions::STOPPED;
-    let found = waitid(WaitId::All, changes | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT);
-    !matches!(found, Ok(None) | Err(Errno::CHILD))
-}
-
 /// Sends `signal` to `process`, and to the process group that it has founded, if any.
 pub(super) fn signal_with_group(process: Pid, signal: Signal) {
     // Either may be gone.
@@ -256,96 +247,3 @@ pub(super) fn adopt_orphans() -> io::Result<()> {
 pub(super) fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
-
-/// An entry of the system's process list.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Process {
-    pub(super) id: Pid,
-    /// The process ID of this process's current parent, or 0 if it has none.
-    pub(super) parent: i32,
-    pub(super) group: i32,
-    /// Whether the process is a zombie: all of its threads have exited.
-    pub(super) has_ended: bool,
-    pub(super) name: String,
-}
-
-/// Lists all visible processes, from `/proc` or, if that is unavailable, from `ps`.
-pub(super) fn processes() -> Vec<Process> {
-    let Ok(folders) = fs::read_dir("/proc") else { return processes_from_ps() };
-    let is_process = |name: &std::ffi::OsStr| name.as_encoded_bytes().first().is_some_and(u8::is_ascii_digit);
-    let folders = folders.flatten().filter(|folder| is_process(&folder.file_name()));
-    // A process that has exited meanwhile has no file. Names may contain any bytes.
-    let lines = folders.filter_map(|folder| fs::read(folder.path().join("stat")).ok());
-    lines.filter_map(|line| parse_proc_stat(&String::from_utf8_lossy(&line))).collect()
-}
-
-/// Parses a line of `/proc/PID/stat`, such as `4711 (a name) S 1 4711 …`. The name may contain anything, even
-/// parentheses.
-fn parse_proc_stat(line: &str) -> Option<Process> {
-    let (id, rest) = line.split_once(" (")?;
-    let (name, rest) = rest.rsplit_once(") ")?;
-    let mut fields = rest.split(' ');
-    let (state, parent, group) = (fields.next()?, fields.next()?, fields.next()?);
-    let mut process = process(id, parent, group, state, name)?;
-    // The state is that of the main thread, which may exit before the others. `num_threads` is field 20, and still
-    // counts it.
-    let threads: u32 = fields.nth(14)?.parse().ok()?;
-    process.has_ended &= threads <= 1;
-    Some(process)
-}
-
-fn process(id: &str, parent: &str, group: &str, state: &str, name: &str) -> Option<Process> {
-    Some(Process {
-        id: Pid::from_raw(id.parse().ok()?)?,
-        parent: parent.parse().ok()?,
-        group: group.parse().ok()?,
-        has_ended: state.starts_with(['Z', 'X']),
-        name: name.to_owned(),
-    })
-}
-
-fn processes_from_ps() -> Vec<Process> {
-    let mut ps = std::process::Command::new("ps");
-    ps.args(["-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "state=", "-o", "comm="]);
-    let Ok(ps) = ps.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn() else {
-        return Vec::new();
-    };
-    // Leave out the `ps` process itself.
-    let own = i32::try_from(ps.id()).ok().and_then(Pid::from_raw);
-    let lines = ps.wait_with_output().map_or_default(|output| output.stdout);
-    let lines = String::from_utf8_lossy(&lines);
-    lines.lines().filter_map(parse_ps_line).filter(|process| Some(process.id) != own).collect()
-}
-
-/// Parses a line of `ps` output, such as `4711     1  4711 Ss a name`.
-fn parse_ps_line(line: &str) -> Option<Process> {
-    let mut rest = line;
-    let mut next = || {
-        let (field, after) = rest.trim_start().split_once(' ')?;
-        rest = after;
-        Some(field)
-    };
-    let (id, parent, group, state) = (next()?, next()?, next()?, next()?);
-    process(id, parent, group, state, rest.trim())
-}
-
-/// Returns the descendants of `root`, omitting each process that matches `is_excluded` together with its subtree.
-pub(super) fn descendants(all: &[Process], root: Pid, is_excluded: impl Fn(&Process) -> bool) -> Vec<Process> {
-    let mut found: Vec<Process> = Vec::new();
-    let mut parents = vec![root];
-    while let Some(parent) = parents.pop() {
-        let parent = parent.as_raw_nonzero().get();
-        let children = all.iter().filter(|process| process.parent == parent && !is_excluded(process));
-        for child in children {
-            // A process ID that was reused while the list was read could create a cycle.
-            if child.id != root && !found.iter().any(|known| known.id == child.id) {
-                parents.push(child.id);
-                found.push(child.clone());
-            }
-        }
-    }
-    found
-}
-
-#[cfg(test)]
-mod tests;

@@ -14,7 +14,7 @@ use tokio::signal::unix::{Signal as Listener, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::command::{CommandChange, CommandSetup, CommandTree, has_changed_child};
+use super::command::{CommandChange, CommandSetup, CommandTree};
 use super::keeper::{Order, Report};
 use super::nesting::JobLocks;
 use super::options::RunArgs;
@@ -117,7 +117,7 @@ impl<'a> Job<'a> {
                 biased;
                 () = self.lock.wait() => {}
                 order = self.orders.recv(), if !self.is_orphaned => self.handle_order(order),
-                () = child_changed(&mut self.children) => {}
+                _ = self.children.recv() => {}
                 () = sleep(pause) => {}
             }
         }
@@ -256,9 +256,4 @@ impl<'a> Job<'a> {
         // The channel is closed once `run` is gone.
         let _ = self.reports.send(report);
     }
-}
-
-/// Without `/proc`, listing the processes runs `ps`. Its SIGCHLD must not cause the next listing.
-async fn child_changed(signals: &mut Listener) {
-    while signals.recv().await.is_some() && !has_changed_child() {}
 }

@@ -14,13 +14,14 @@ use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 use std::{fmt, io, mem};
 
 use bytes::{Buf, BytesMut};
+use parking_lot::Mutex;
 use redlock_net::{Socket, is_temporary};
 use redlock_resp::{Extent, ReplyScanner, encode_request};
 use tokio::io::Interest;
@@ -125,7 +126,7 @@ impl SharedConnection {
     /// draining or has ended.
     pub(crate) fn join(self: &Arc<Self>) -> Option<ConnectionShare> {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         if self.is_over() {
             return None;
         }
@@ -137,7 +138,7 @@ impl SharedConnection {
 
     /// Returns the number of clients that use this shared upstream connection.
     pub(crate) fn clients(&self) -> usize {
-        self.queue().inboxes.len()
+        self.queue.lock().inboxes.len()
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -145,14 +146,14 @@ impl SharedConnection {
         let has_ended = |link: &SharedSocket| link.is_idle && link.socket.is_readable();
         self.is_over.load(Ordering::Acquire)
             || self.attachment.is_retired()
-            || self.link.try_lock().is_ok_and(|link| link.as_ref().is_none_or(has_ended))
+            || self.link.try_lock().is_some_and(|link| link.as_ref().is_none_or(has_ended))
     }
 
     /// Starts phasing out the shared upstream connection: each client moves to another once it has received its
     /// replies.
     pub(crate) fn start_draining(&self) {
         if !self.is_over.swap(true, Ordering::AcqRel) {
-            self.queue().inboxes.values().for_each(|inbox| inbox.wake_to_drain());
+            self.queue.lock().inboxes.values().for_each(|inbox| inbox.wake_to_drain());
             self.wakeup.notify_one();
         }
     }
@@ -160,19 +161,11 @@ impl SharedConnection {
     /// Waits until the socket is ready for `interest`, or forever if that is `None`. Errors surface on the next read or
     /// write.
     async fn ready(&self, interest: Option<Interest>) {
-        poll_fn(|context| match (&*self.link(), interest) {
+        poll_fn(|context| match (&*self.link.lock(), interest) {
             (Some(link), Some(interest)) => link.socket.poll_ready(context, interest).map(drop),
             _ => Poll::Pending,
         })
         .await;
-    }
-
-    fn link(&self) -> MutexGuard<'_, Option<SharedSocket>> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn queue(&self) -> MutexGuard<'_, SharedQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -234,7 +227,7 @@ impl ConnectionShare {
             return Ok(0);
         }
         let count = count_requests(bytes).ok_or_else(|| io::Error::other("incomplete request"))?;
-        let mut queue = self.shared.queue();
+        let mut queue = self.shared.queue.lock();
         if queue.has_ended {
             return Err(ErrorKind::BrokenPipe.into());
         }
@@ -284,7 +277,7 @@ impl ConnectionShare {
 
 impl Drop for ConnectionShare {
     fn drop(&mut self) {
-        let mut queue = self.shared.queue();
+        let mut queue = self.shared.queue.lock();
         queue.inboxes.remove(&self.number);
         let is_last = queue.inboxes.is_empty();
         drop(queue);
@@ -320,8 +313,8 @@ struct SharedTask {
 impl Drop for SharedTask {
     /// Closes the shared upstream connection and signals EOF to all of its clients, however its I/O task ended.
     fn drop(&mut self) {
-        *self.shared.link() = None;
-        let mut queue = self.shared.queue();
+        *self.shared.link.lock() = None;
+        let mut queue = self.shared.queue.lock();
         self.shared.is_over.store(true, Ordering::Release);
         queue.has_ended = true;
         queue.inboxes.values().for_each(|inbox| inbox.end());
@@ -334,7 +327,7 @@ impl SharedTask {
         if let Err(error) = self.serve().await {
             tracing::debug!(%error, "a shared upstream connection has closed");
         } else if let Some(login) = self.upstreams.logins.find(&settings.options.credentials)
-            && let Some(link) = self.shared.link().take()
+            && let Some(link) = self.shared.link.lock().take()
         {
             login.keep(link.socket, attachment.another(), settings.options.clone());
         }
@@ -408,7 +401,7 @@ impl SharedTask {
 
     /// If there are no clients and no queued requests, closes the connection to new clients and returns `true`.
     fn end_if_unused(&self) -> bool {
-        let queue = self.shared.queue();
+        let queue = self.shared.queue.lock();
         let is_unused = queue.requests.is_empty() && queue.inboxes.is_empty();
         self.shared.is_over.fetch_or(is_unused, Ordering::AcqRel);
         is_unused
@@ -417,7 +410,7 @@ impl SharedTask {
     /// Moves the requests that clients have queued to the write buffer `output`, and records in `replies` which client
     /// each reply will belong to.
     fn take_requests(&self, output: &mut BytesMut, replies: &mut SharedReplies) {
-        let mut queue = self.shared.queue();
+        let mut queue = self.shared.queue.lock();
         std::mem::swap(output, &mut queue.requests);
         if let Some((last, next)) = replies.pending.back_mut().zip(queue.pending.front())
             && Arc::ptr_eq(&last.inbox, &next.inbox)
@@ -433,7 +426,7 @@ impl SharedTask {
 
     /// Writes until the socket would block, then reads once. Returns the number of bytes read.
     fn exchange(&self, output: &mut BytesMut, replies: &mut SharedReplies) -> io::Result<usize> {
-        let mut link = self.shared.link();
+        let mut link = self.shared.link.lock();
         let link = link.as_mut().ok_or(ErrorKind::NotConnected)?;
         let mut was_blocked = false;
         while !output.is_empty() && !was_blocked {

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Waker;
 
 use bytes::{BufMut, BytesMut};
 use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
 use redlock_metrics::counters::Counters;
 
 use crate::config::Limits;
@@ -51,7 +52,7 @@ impl UnreadReplies {
     /// Disconnects that client if it exceeds the per-connection limit, or the client with the largest buffer if the
     /// total limit is exceeded.
     fn enforce(&self, inbox: &Arc<ClientInbox>, length: usize) {
-        let mut large = self.large.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut large = self.large.lock();
         if !inbox.is_listed.swap(true, Ordering::Relaxed) {
             large.retain(|inbox| inbox.strong_count() > 0);
             large.push(Arc::downgrade(inbox));
@@ -59,14 +60,15 @@ impl UnreadReplies {
         if length > self.max_per_client.load(Ordering::Relaxed) {
             self.overflow(inbox, "limits.unread_bytes_per_connection");
         } else if self.bytes.load(Ordering::Relaxed) > self.max.load(Ordering::Relaxed)
-            && let Some(largest) = large.iter().filter_map(Weak::upgrade).max_by_key(|inbox| inbox.buffered().length)
+            && let Some(largest) =
+                large.iter().filter_map(Weak::upgrade).max_by_key(|inbox| inbox.buffered.lock().length)
         {
             self.overflow(&largest, "limits.unread_bytes");
         }
     }
 
     fn overflow(&self, inbox: &ClientInbox, limit: &str) {
-        let unread = inbox.buffered().length;
+        let unread = inbox.buffered.lock().length;
         inbox.abandon();
         inbox.wake();
         self.counters.clients_closed_output_limit.increment();
@@ -128,15 +130,11 @@ impl ClientInbox {
         Arc::new(Self { is_abandoned: true.into(), expected: 1.into(), ..Self::new(all) })
     }
 
-    fn buffered(&self) -> MutexGuard<'_, Buffered> {
-        self.buffered.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn deliver(self: &Arc<Self>, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }
-        let mut buffered = self.buffered();
+        let mut buffered = self.buffered.lock();
         if self.is_abandoned.load(SeqCst) {
             return;
         }
@@ -159,7 +157,7 @@ impl ClientInbox {
     /// Moves the next chunk of buffered replies to `buffer`. Returns the chunk's length, and whether the amount still
     /// buffered has just fallen below `SHARED_INBOX_BYTES`, so that reading from the server may resume.
     pub(crate) fn take(&self, buffer: &mut BytesMut) -> (usize, bool) {
-        let mut buffered = self.buffered();
+        let mut buffered = self.buffered.lock();
         let was_full = buffered.length >= SHARED_INBOX_BYTES;
         let chunk = buffered.chunks.pop_front().unwrap_or_default();
         buffered.length -= chunk.len();
@@ -204,7 +202,7 @@ impl ClientInbox {
     /// Discards the client's buffered and future replies. Returns whether its buffer was full, in which case the shared
     /// connection's I/O task may have paused reading and must be woken.
     pub(crate) fn abandon(&self) -> bool {
-        let mut buffered = self.buffered();
+        let mut buffered = self.buffered.lock();
         self.is_abandoned.store(true, SeqCst);
         let length = std::mem::take(&mut *buffered).length;
         self.all.bytes.fetch_sub(length, Ordering::Relaxed);
@@ -218,7 +216,7 @@ impl ClientInbox {
     /// Returns whether the client has at least `SHARED_INBOX_BYTES` of unread replies. Reading from its shared upstream
     /// connection then pauses, unless other clients are waiting for replies on it.
     pub(crate) fn is_full(&self) -> bool {
-        self.is_large() && self.buffered().length >= SHARED_INBOX_BYTES
+        self.is_large() && self.buffered.lock().length >= SHARED_INBOX_BYTES
     }
 
     /// Wakes the client's session although no reply has arrived, so that it notices that its shared upstream connection

@@ -9,10 +9,11 @@
 //! a rate limit caps all waiting at a small fraction of the time. A pre-opened connection would avoid the wait, but it
 //! would double the connections of clients with unique names, and would serve only the first of two moving clients.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
@@ -69,7 +70,7 @@ impl Default for Moves {
 impl Moves {
     /// Returns the most recent move of a client to a dedicated connection, unless it has ended or timed out.
     fn in_progress(&self) -> Option<Arc<Move>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.latest.take_if(|latest| latest.is_over()).is_some() {
             self.is_any.store(false, Relaxed);
         }
@@ -80,7 +81,7 @@ impl Moves {
     /// wait and do not overtake its request. Returns `None`, and registers nothing, if clients have recently spent too
     /// much time on such waits.
     fn begin(&self) -> Option<Arc<Move>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let now = Instant::now();
         if state.replenished_at >= now + MOVE_WAIT_BURST * MOVE_WAIT_FRACTION {
             return None;
@@ -91,14 +92,10 @@ impl Moves {
     }
 
     fn record_wait(&self, from: Instant, to: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let uncharged = to.saturating_duration_since(from.max(state.charged_until));
         state.charged_until = state.charged_until.max(to);
         state.replenished_at = state.replenished_at.max(from) + uncharged * MOVE_WAIT_FRACTION;
-    }
-
-    fn state(&self) -> MutexGuard<'_, MoveState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

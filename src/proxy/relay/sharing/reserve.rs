@@ -9,10 +9,11 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use redlock_net::{Conversation, Socket};
 use redlock_resp::{Version, encode_request};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -102,7 +103,7 @@ impl Login {
     /// stops accepting its password. If the limit on spares (`SPARES_PER_LOGIN` or `SPARE_CONNECTIONS`) is reached,
     /// closes it instead, unless the server already refuses the password, so that it could not be replaced.
     pub(crate) fn keep(&self, socket: Socket, attachment: Attachment, options: ConnectOptions) {
-        let mut reserve = self.reserve();
+        let mut reserve = self.reserve.lock();
         let slots = Arc::clone(&self.slots).try_acquire_owned().ok();
         let is_wanted = !self.credentials.0.is_empty() && reserve.len() < SPARES_PER_LOGIN && slots.is_some();
         if is_wanted || self.is_refused() {
@@ -116,7 +117,7 @@ impl Login {
     /// ones. If all are lent out, waits up to `max_wait` for one to be returned. Returns `None` if none is available.
     pub(crate) async fn take_spare(&self, max_wait: Duration) -> Option<SpareConnection> {
         loop {
-            let Some(mut spare) = self.reserve().pop() else {
+            let Some(mut spare) = self.reserve.lock().pop() else {
                 if !self.is_refused() || max_wait.is_zero() {
                     return None;
                 }
@@ -139,11 +140,7 @@ impl Login {
     /// Pings the idle, authenticated connections that are kept as spares, to avoid the server's idle timeout. Drops
     /// those that the server has closed.
     pub(crate) fn keep_alive(&self) {
-        self.reserve().retain_mut(SpareConnection::ping);
-    }
-
-    fn reserve(&self) -> MutexGuard<'_, Vec<SpareConnection>> {
-        self.reserve.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reserve.lock().retain_mut(SpareConnection::ping);
     }
 }
 

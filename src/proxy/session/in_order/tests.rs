@@ -1,7 +1,6 @@
 //! Tests of wake-up order on a single tokio worker, which by itself runs the last woken task first.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use tokio::runtime::Builder;
 use tokio::sync::{Barrier, Notify};
 use tokio::task::{JoinSet, yield_now};
@@ -29,7 +28,7 @@ fn tasks_run_in_wake_up_order() {
                 for _ in 0..100 {
                     sleeping.wait().await;
                     wake_up.notified().await;
-                    ran.lock().expect("no panic").push(number);
+                    ran.lock().push(number);
                 }
             }));
         }
@@ -46,7 +45,7 @@ fn tasks_run_in_wake_up_order() {
         while let Some(ended) = tasks.join_next().await {
             ended.expect("no panic");
         }
-        let ran = ran.lock().expect("no panic");
+        let ran = ran.lock();
         assert!(ran.chunks(TASKS).all(<[usize]>::is_sorted), "{ran:?}");
     });
 }

@@ -11,7 +11,7 @@ impl Shadows {
         let is_adopted = self.clients[client].database == 0 || self.rules == ShadowRules::EveryDatabase;
         match way {
             Way::Direct => Some(Stage::Upstream),
-            Way::Previous => Some(Stage::Primaries),
+            Way::Unshadowed => Some(Stage::Primaries),
             Way::Unadoptable => Some(Stage::Mark),
             Way::Proxy(_) if !is_adopted => Some(Stage::Upstream),
             Way::Proxy(proxy) => match state.proxies[proxy] {

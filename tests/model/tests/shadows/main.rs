@@ -1,7 +1,7 @@
 //! Model checks of shadows: exhaustive searches of the design, and shortest counterexamples for deviations.
 
 use model::membership::explore;
-use model::shadows::Way::{Direct, Previous, Proxy, Unadoptable};
+use model::shadows::Way::{Direct, Proxy, Unadoptable, Unshadowed};
 use model::shadows::{Client, Fault, ONE_HOLDER, ShadowRules, Shadows, Way};
 
 const fn client(ways: &'static [Way]) -> Client {
@@ -107,12 +107,12 @@ fn a_pattern_is_adopted_in_one_database() {
 }
 
 #[test]
-fn beside_the_previous_release_no_lock_may_begin_on_the_upstream() {
-    const UPGRADING: Client = client(&[Proxy(0), Previous]);
-    const OTHER_DATABASE: Client = Client { database: 1, ..UPGRADING };
-    const UNADOPTABLE: &[Client] = &[client(&[Previous]), client(&[Unadoptable])];
+fn beside_a_proxy_without_shadows_no_lock_begins_upstream() {
+    const MIXED: Client = client(&[Proxy(0), Unshadowed]);
+    const OTHER_DATABASE: Client = Client { database: 1, ..MIXED };
+    const UNADOPTABLE: &[Client] = &[client(&[Unshadowed]), client(&[Unadoptable])];
 
-    holds(Shadows { clients: &[UPGRADING, UPGRADING], is_moving: false, ..MOVING_WHILE_CUT_OFF });
+    holds(Shadows { clients: &[MIXED, MIXED], is_moving: false, ..MOVING_WHILE_CUT_OFF });
     breaks(ShadowRules::Design, Shadows { clients: UNADOPTABLE, ..QUORUMS });
 
     let other_database = Shadows { clients: &[OTHER_DATABASE, OTHER_DATABASE], ..TWO_DATABASES };

@@ -198,25 +198,18 @@ async fn a_switch_moves_no_locks_of_another_upstream() {
 }
 
 #[tokio::test]
-async fn a_move_does_not_overlap_with_the_upgrade_from_the_previous_release() {
+async fn a_move_goes_on_beside_the_previous_release() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let older = Proxy::start(former(), pending(&fleet)).await;
     voters(&older, 3).await;
     let own = start(pending(&fleet)).await;
-    run(&own, "SET lock:relayed me NX EX 50").await;
-    if *former() == *PROXY {
-        adopt(&own, SWITCH, 0).await;
-        return;
+    run(&older, "SET lock:relayed me NX EX 50").await;
+    adopt(&own, SWITCH, 0).await;
+
+    assert_eq!(take(&own, "lock:moved", "me").await, Value::ok());
+    for (proxy, key) in [(&own, "lock:relayed"), (&older, "lock:moved")] {
+        assert!(take(proxy, key, "you").await.is_null(), "{key}");
     }
-    assert!(adopt(&own, SWITCH, 1).await.contains("upgrade all proxies first"));
-
-    run(&older, "RLOCKS ADOPTION *lock:* SWITCH; SET lock:a me NX EX 50").await;
-    run(&own, "RLOCKS ADOPTION *lock:*").await;
-    assert!(take(&own, "lock:a", "you").await.is_error_with("ERR a proxy of 0.9.0"));
-
-    older.terminate();
-    eventually(async || take(&own, "lock:a", "you").await.is_null(), "the older proxy to leave").await;
-    assert_eq!(take(&own, "lock:b", "me").await, Value::ok());
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use super::*;
 fn grants_are_bounded_and_kept_while_they_are_renewed() {
     let (grants, at) = (OwnedGrants::default(), Moment::from_micros);
     let token = format!("owner:{:040}", 0).into_bytes();
-    let count = || grants.shards.iter().map(|shard| shard.lock().expect("no panic").len()).sum::<usize>();
+    let count = || grants.shards.iter().map(|shard| shard.lock().len()).sum::<usize>();
     for key in 0..OWNED_GRANTS * 5 / 4 {
         grants.insert(key.to_string().as_bytes(), &token, KnownGrant { granted_at: at(1), client: None }, at(10));
     }

@@ -2,10 +2,11 @@
 //! are tested in `tests/suite/groups.rs`.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::*;
@@ -51,7 +52,7 @@ impl<V: std::fmt::Debug> Ballot<V> for Votes {
     }
 
     fn cast(&self, _node: NodeId, vote: V, _reason: Option<NoVoteReason>) {
-        self.0.lock().expect("the mutex is not poisoned").push(format!("{vote:?}"));
+        self.0.lock().push(format!("{vote:?}"));
     }
 }
 
@@ -142,7 +143,7 @@ impl Connection {
             answers.into_iter().map(|answer| self.pipeline.answered(answer).expect("asked")).collect();
         assert_eq!(ends.iter().position(|is_last| *is_last), Some(ends.len() - 1));
         let events = std::iter::from_fn(|| self.pipeline.settle(None, 0, Instant::now())).collect();
-        (events, std::mem::take(&mut self.votes.0.lock().expect("the mutex is not poisoned")))
+        (events, std::mem::take(&mut self.votes.0.lock()))
     }
 }
 

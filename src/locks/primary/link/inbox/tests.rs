@@ -27,7 +27,7 @@ impl<V: Vote + Send> Ballot<V> for Recorder {
     }
 
     fn cast(&self, _node: NodeId, _vote: V, reason: Option<NoVoteReason>) {
-        self.0.lock().expect("the mutex is not poisoned").push(reason);
+        self.0.lock().push(reason);
     }
 }
 
@@ -37,7 +37,7 @@ impl Recorder {
     }
 
     fn reasons(&self) -> Vec<Option<NoVoteReason>> {
-        self.0.lock().expect("the mutex is not poisoned").clone()
+        self.0.lock().clone()
     }
 }
 

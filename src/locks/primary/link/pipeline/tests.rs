@@ -1,8 +1,9 @@
 //! Tests that replies are matched to their requests in order, however many replies each request has.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::lock::{AcquireVote, ExtendVote, FenceNumber, NodeId, RaiseVote, Resource, Token, Ttl};
@@ -30,7 +31,7 @@ impl<V: Vote + std::fmt::Debug> Ballot<V> for Votes {
     }
 
     fn cast(&self, node: NodeId, vote: V, _trouble: Option<NoVoteReason>) {
-        self.0.lock().expect("the mutex is not poisoned").push(format!("{} {vote:?}", node.index()));
+        self.0.lock().push(format!("{} {vote:?}", node.index()));
     }
 }
 
@@ -40,7 +41,7 @@ impl Votes {
     }
 
     fn taken(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().expect("the mutex is not poisoned"))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

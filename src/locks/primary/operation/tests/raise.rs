@@ -218,7 +218,7 @@ fn cancelled_acquire_cancels_its_raise_too() {
         // Replies that arrive after the cancellation change nothing.
         answered(&mut operation, MODERN, [Answer::Null, Answer::Null, bulk(b"T1")]);
         answered(&mut raise, MODERN, [Answer::Null, bulk(b"T1")]);
-        assert!(raises.0.0.lock().expect("the mutex is not poisoned").is_none());
-        assert!(alone.0.0.lock().expect("the mutex is not poisoned").is_none());
+        assert!(raises.0.0.lock().is_none());
+        assert!(alone.0.0.lock().is_none());
     }
 }

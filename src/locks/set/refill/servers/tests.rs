@@ -26,7 +26,7 @@ async fn a_larger_refill_gets_no_more_time() {
         for _ in 0..1_000 * factor {
             drop(pacer.wait(u64::from(REFILL_PACED_LOCKS * factor)).await);
         }
-        assert_eq!(*locked(&pacer.due) - began, REFILL_REQUEST_INTERVAL * 1_000);
+        assert_eq!(*pacer.due.lock() - began, REFILL_REQUEST_INTERVAL * 1_000);
     }
 }
 
