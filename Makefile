@@ -149,14 +149,8 @@ fuzz: ## each fuzz target for SECONDS=5; ONLY=name selects some (6 min cold)
 .PHONY: upgrade
 upgrade: ## the upgrade tests against the previous release, built from its commit (8 min cold)
 	@scripts/tools redis valkey
-	former=$$(scripts/former) && $(test_environment) REDLOCK_FORMER=$$former $(optimized) --test suite -- upgrade
-
-# That suite includes the long tests, which need the optimized binary of `test-long`.
-.PHONY: compatibility
-compatibility: root setup-linux ## the previous release's own tests and packages against this build (30 min cold); ONLY=suite|packages
-	@scripts/tools interop
-	$(optimized) --test suite --no-run
-	$(test_environment) scripts/compatibility "$${CARGO_TARGET_DIR:-target}/optimized/redlock-proxy" $(ONLY)
+	former=$$(scripts/former) && source=$$(scripts/former source) && \
+	  $(test_environment) REDLOCK_FORMER=$$former REDLOCK_FORMER_SOURCE=$$source $(optimized) --test suite -- upgrade
 
 .PHONY: torture
 torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, LOAD=, ROUND=, FORMER=, SET=key=value

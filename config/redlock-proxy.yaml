@@ -189,7 +189,7 @@ auth:
   # A file whose first line is the second password.
   #second_password_file: null # a path
   # Shows the status page to every machine. If the proxy has no password, it also serves every client, with the
-  # credentials in `upstream`.
+  # credentials in `upstream` and `primaries`.
   #allow_anonymous: false # true or false
 
 session:

@@ -234,8 +234,8 @@ func (a *acquisition) send(ctx context.Context, owner string, failures int, wait
 func (a *acquisition) request(ctx context.Context, owner string, isOrphan bool, failures int, wait time.Duration) (*grant, error) {
 	c, index, sent := a.client, a.first+failures, time.Now()
 	words := append(a.lock.command("LOCK", a.lock.TTL.Milliseconds(), "OWNER", owner), a.lock.mode()...)
-	if a.lock.Permits != 0 && !isOrphan {
-		words = append(words, "NEW")
+	if !a.lock.Shared && (a.lock.Permits == 0 || isOrphan) {
+		words = append(words, "TAKEOVER")
 	}
 	limit := wait + timeout*c.backoff(failures)
 	if a.lock.Wait < 0 {

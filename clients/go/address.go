@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net/url"
 	"os"
@@ -14,6 +15,9 @@ import (
 )
 
 var hostAndPort = regexp.MustCompile(`^[^/@,]+:\d+$`)
+
+var errDatabase = errors.New("redlock: all databases share the same locks: remove the database from the proxy's " +
+	"address, and begin the locks' names with a prefix instead")
 
 // parseAddress adds the forms of REDLOCK_PROXY_URL to the URLs of go-redis.
 func parseAddress(address string) (*redis.Options, error) {

@@ -46,13 +46,16 @@ func New(urls ...string) (*Client, error) {
 		if err != nil {
 			return nil, err
 		}
+		if options.DB != 0 {
+			return nil, errDatabase
+		}
 		all = append(all, options)
 	}
 	return NewWithOptions(all...), nil
 }
 
 // NewWithOptions is like [New], but overrides the options for retries, timeouts and the pool's size. Without any, it
-// uses a proxy on this host.
+// uses a proxy on this host. It panics if the options name a database, since all databases share the same locks.
 func NewWithOptions(proxies ...*redis.Options) *Client {
 	if len(proxies) == 0 {
 		proxies = []*redis.Options{{Addr: "127.0.0.1:6379"}}
@@ -61,6 +64,9 @@ func NewWithOptions(proxies ...*redis.Options) *Client {
 	c.closing, c.endWaits = context.WithCancelCause(context.Background())
 	c.closed, c.endConnections = context.WithCancelCause(context.Background())
 	for _, options := range proxies {
+		if options.DB != 0 {
+			panic(errDatabase)
+		}
 		c.proxies = append(c.proxies, newProxy(c.closed, *options))
 	}
 	return c

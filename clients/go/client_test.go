@@ -139,7 +139,7 @@ func TestErrorsWithoutACauseAreBare(t *testing.T) {
 	defer operator.Close()
 	lock := redlock.Lock{Keys: []string{"go:bare"}, TTL: 9 * time.Second}
 	expectBare(t, client.Hold(ctx, lock, func(term *redlock.Term) error {
-		expect(t, operator.Do(ctx, "RLOCK", "go:bare", 60_000, "OWNER", term.Owner, "WAIT", 2_000).Err(), nil)
+		expect(t, operator.Do(ctx, "RLOCK", "go:bare", 60_000, "OWNER", term.Owner, "TAKEOVER", "WAIT", 2_000).Err(), nil)
 		<-term.Done()
 		expectBare(t, context.Cause(term), redlock.ErrLost)
 		if !term.Broken() {
@@ -323,7 +323,7 @@ func TestABrokenLockIsReported(t *testing.T) {
 	for _, keys := range [][]string{{"go:broken"}, {"go:broken:a", "go:broken:b"}} {
 		term, err := client.Acquire(ctx, redlock.Lock{Keys: keys, TTL: time.Minute})
 		expect(t, err, nil)
-		expect(t, operator.Do(ctx, "RLOCK", keys[0], 60_000, "OWNER", term.Owner, "WAIT", 2_000).Err(), nil)
+		expect(t, operator.Do(ctx, "RLOCK", keys[0], 60_000, "OWNER", term.Owner, "TAKEOVER", "WAIT", 2_000).Err(), nil)
 
 		var output strings.Builder
 		log.SetOutput(&output)
@@ -343,7 +343,7 @@ func TestTheOtherKeysOfALostLockAreReleased(t *testing.T) {
 	defer operator.Close()
 	both := redlock.Lock{Keys: []string{"go:rest:a", "go:rest:b"}, TTL: 15 * time.Second}
 	expect(t, client.Hold(ctx, both, func(term *redlock.Term) error {
-		expect(t, operator.Do(ctx, "RLOCK", both.Keys[0], 60_000, "OWNER", term.Owner, "WAIT", 2_000).Err(), nil)
+		expect(t, operator.Do(ctx, "RLOCK", both.Keys[0], 60_000, "OWNER", term.Owner, "TAKEOVER", "WAIT", 2_000).Err(), nil)
 		<-term.Done()
 		return nil
 	}), redlock.ErrLost)

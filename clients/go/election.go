@@ -18,7 +18,7 @@ func (c *Client) Campaign(ctx context.Context, election, value string, ttl time.
 // Leader returns the leader's value, or "" if there is no leader. It fails if no proxy can tell.
 func (c *Client) Leader(ctx context.Context, election string) (string, error) {
 	for began := time.Now(); ; sleep(ctx, retryDelay) {
-		reply, _, err := c.ask(ctx, claim{}, "RINSPECT", election, "NOPERMITS")
+		reply, _, err := c.ask(ctx, claim{}, "RINSPECT", election)
 		if err != nil {
 			return "", err
 		}

@@ -64,7 +64,7 @@ class Client {
   /** @type {Interface['leader']} */
   async leader(election) {
     for (const giveUp = now() + TIMEOUT; ; await sleep(RETRY_DELAY)) {
-      const reply = await this.#proxies.ask(['RINSPECT', election, 'NOPERMITS']);
+      const reply = await this.#proxies.ask(['RINSPECT', election]);
       const fields = new Map();
       while (reply.length > 0) fields.set(reply.shift(), reply.shift());
       const state = fields.get('state');

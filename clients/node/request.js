@@ -255,7 +255,8 @@ class Acquisition {
     const line = own ?? proxies.at(index).taking.lineFor({ keys: request.keys, holder: owner });
     const words = request.command('LOCK', request.ttl, 'OWNER', owner, ...(wait > 0 ? ['WAIT', wait] : []), ...request.mode);
     // Only an orphan may hold a permit already, so other requests spare the proxy the search.
-    if (request.mode.includes('PERMITS') && owner !== this.#orphan) words.push('NEW');
+    const takesOver = request.mode.includes('PERMITS') ? owner === this.#orphan : !request.isShared;
+    if (takesOver) words.push('TAKEOVER');
     // Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.
     const decision = wait > 0 || this.#hasTriedAll() ? LONGEST_DECISION : 0;
     const limit = Math.max(wait, 0) + decision + TIMEOUT * (request.waits ? proxies.backoff(this.#failures) : 1);

@@ -252,7 +252,7 @@ test('neither a blocked event loop nor an extreme wait passes for a silent proxy
 test('a broken lock is reported', async (context) => {
   const operator = new Redis(process.env.PROXIES, { protocol: 2, enableReadyCheck: false });
   context.after(() => operator.disconnect());
-  const takeOver = (key, { owner }) => operator.call('RLOCK', key, 60_000, 'OWNER', owner, 'WAIT', 2_000);
+  const takeOver = (key, { owner }) => operator.call('RLOCK', key, 60_000, 'OWNER', owner, 'TAKEOVER', 'WAIT', 2_000);
   const { mock } = context.mock.method(process, 'emitWarning');
   for (const keys of [['js:broken'], ['js:broken:a', 'js:broken:b']]) {
     const lock = await one.acquire(keys, { ttl: 60_000 });
@@ -270,7 +270,7 @@ test('the other keys of a lost lock are released', async (context) => {
   const operator = new Redis(process.env.PROXIES, { protocol: 2, enableReadyCheck: false });
   context.after(() => operator.disconnect());
   const work = ({ signal, owner }) =>
-    Promise.all([once(signal, 'abort'), operator.call('RLOCK', 'js:rest:a', 60_000, 'OWNER', owner, 'WAIT', 2_000)]);
+    Promise.all([once(signal, 'abort'), operator.call('RLOCK', 'js:rest:a', 60_000, 'OWNER', owner, 'TAKEOVER', 'WAIT', 2_000)]);
   await assert.rejects(one.lock(['js:rest:a', 'js:rest:b'], work, { ttl: 15_000 }), LockLostError);
   await other.lock('js:rest:b', () => {}, { wait: 5_000 });
 });

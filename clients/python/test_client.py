@@ -324,7 +324,7 @@ class Locks(unittest.IsolatedAsyncioTestCase):
 
     def take_over(self, key: str, term: Term) -> None:
         operator: Any = self.enterContext(redis.Redis.from_url(os.environ["PROXIES"], protocol=2))
-        self.assertTrue(operator.execute_command("RLOCK", key, 60_000, "OWNER", term.owner, "WAIT", 2_000))
+        self.assertTrue(operator.execute_command("RLOCK", key, 60_000, "OWNER", term.owner, "TAKEOVER", "WAIT", 2_000))
 
     def test_a_broken_lock_is_reported(self) -> None:
         for keys in ["py:broken"], ["py:broken:a", "py:broken:b"]:

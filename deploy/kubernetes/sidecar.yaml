@@ -1,5 +1,6 @@
 # redlock-proxy as a sidecar. The application connects over a Unix socket that only its pod can reach, so no password is
-# needed. Copy the part between the two marks, and the application's volumeMounts.
+# needed. If the primaries have one, give the socket the mode 0660 and the pod an fsGroup: the proxy lends no credential
+# to a socket that is open to all users. Copy the part between the two marks, and the application's volumeMounts.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

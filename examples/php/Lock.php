@@ -27,7 +27,7 @@ final class Lock
     {
         $owner ??= gethostname() . ':' . getmypid() . ':' . bin2hex(random_bytes(4));
         $asked = self::now();
-        $reply = self::ask($redis, 'RLOCK', $key, $ttl, 'OWNER', $owner);
+        $reply = self::ask($redis, 'RLOCK', $key, $ttl, 'OWNER', $owner, 'TAKEOVER');
         // phpredis returns the null reply of a refusal as an empty array.
         return $reply === [] ? null : new self($redis, $key, $ttl, $owner, $reply[0], $asked + $reply[1]);
     }

@@ -44,9 +44,8 @@ class Lock
   rescue Redis::BaseConnectionError
     raise if retries.zero?
 
-    # The request may have been granted, so take that lock back. It may also still arrive, and would take the lock over
-    # from a retry with the same owner.
-    @token, = @redis.call('RLOCK', @key, @ttl, 'OWNER', @owner)
+    # The request may have been granted, so take that lock back. It may also still arrive, and then finds the lock held.
+    @token, = @redis.call('RLOCK', @key, @ttl, 'OWNER', @owner, 'TAKEOVER')
     release if @token
     take(retries: retries - 1)
   end

@@ -80,13 +80,14 @@
 //! The proof is an induction: each action of a proxy or primary keeps the invariant if it has held so far.
 //!
 //! **Share.** Readers share one key, which expires with the last of them, and cannot also store a writer's token. Each
-//! permit of a semaphore is a lock of its own.
+//! permit of a semaphore is a lock of its own. The script that stores a permit also stores an [entry](lock::Sharer) under
+//! the semaphore's name, with which that member refuses other kinds of holder.
 //!
 //! **Renew a session lock.** The renewal of a `SESSION` lock is an extension that the proxy sends for the holder. A
 //! proxy can pause unnoticed, so the holder relies only on a validity that it was told, and never on an open
 //! connection.
 //!
-//! **Take over.** A request with the holder's `OWNER` replaces that token atomically, and keeps the later expiry, so
+//! **Take over.** A request with `TAKEOVER` and the holder's `OWNER` replaces that token atomically, and keeps the later expiry, so
 //! the member refuses rivals throughout. It compares the whole token, so a delayed take-over cannot overwrite the
 //! owner's next grant.
 //!

@@ -224,7 +224,7 @@ impl Coordinator {
 
     /// Returns how long the request's rounds wait for a vote. With WAIT, and for an adopted lock, late votes count.
     pub(crate) fn vote_timeout(&self, request: &AcquireRequest) -> Duration {
-        let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.takes_over());
+        let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.is_name());
         let timeout = if is_adopted { self.late_timeout() } else { self.rules.node_timeout.max(request.wait) };
         request.ttl.attempt_timeout(timeout, self.rules.drift)
     }

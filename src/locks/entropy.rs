@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::clock::system_nanos;
 use crate::limits::{ENTROPY_POOL_BYTES, ENTROPY_POOL_NANOS, TOKEN_RANDOM_BYTES};
-use crate::lock::Token;
+use crate::lock::{Permits, Token};
 
 /// A source of random bytes. Tokens are only as unique and unguessable as this source.
 pub trait Entropy: Send + Sync + fmt::Debug {
@@ -16,15 +16,19 @@ pub trait Entropy: Send + Sync + fmt::Debug {
 
     /// The bytes of a new token: 128 random bits, then their [checksum](token_checksum).
     fn token_bytes(&self) -> [u8; TOKEN_RANDOM_BYTES] {
-        self.token_bytes_for(1, false)
+        self.token_bytes_for(1, false, None)
     }
 
-    /// The bytes of a new token that [shows](Token::mark_keys) the number of its keys, and whether it has `SESSION`.
-    fn token_bytes_for(&self, keys: usize, is_session: bool) -> [u8; TOKEN_RANDOM_BYTES] {
+    /// The bytes of a new token that [shows](Token::mark_keys) the number of its keys, whether it has `SESSION`, and
+    /// the size of its `semaphore`.
+    fn token_bytes_for(&self, keys: usize, is_session: bool, semaphore: Option<Permits>) -> [u8; TOKEN_RANDOM_BYTES] {
         let mut bytes = [0; TOKEN_RANDOM_BYTES];
         self.fill(&mut bytes);
         Token::mark_keys(&mut bytes, keys);
         Token::mark_session(&mut bytes, is_session);
+        if let Some(size) = semaphore {
+            Token::mark_size(&mut bytes, size);
+        }
         let checksum = token_checksum(&bytes);
         bytes[TOKEN_RANDOM_BYTES - checksum.len()..].copy_from_slice(&checksum);
         bytes

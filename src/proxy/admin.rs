@@ -40,7 +40,7 @@ use self::access::Refusal;
 use self::history::{History, Observation};
 use self::metrics::Metrics;
 use crate::limits::{ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL};
-use crate::session::Service;
+use crate::session::{Service, admits_anonymous_viewer};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -159,7 +159,8 @@ impl Admin {
         }
 
         let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        let visible = match access::visible_locks(&self.service.current_users(), peer, authorization) {
+        let is_admitted = peer.is_local() && admits_anonymous_viewer(&self.service).await;
+        let visible = match access::visible_locks(&self.service.current_users(), is_admitted, authorization) {
             Ok(visible) => visible,
             Err(refusal) => return self.refuse(refusal),
         };

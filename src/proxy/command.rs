@@ -97,6 +97,19 @@ impl LockCommand {
         }
     }
 
+    /// Returns whether the command lists or breaks other clients' locks, or changes the set.
+    pub fn is_for_operators(&self) -> bool {
+        matches!(
+            self,
+            Self::Rlocks(_) | Self::Rbreak(_) | Self::ApplyPrimaries(_) | Self::Adoption(_) | Self::Switch(_)
+        )
+    }
+
+    /// Returns whether it is one of the proxy's own commands on the locks that it names.
+    pub fn is_on_native_locks(&self) -> bool {
+        !matches!(self, Self::Adopted(_) | Self::Rprimaries | Self::CheckPrimaries) && !self.is_for_operators()
+    }
+
     /// Returns the command's name in lowercase.
     pub fn name(&self) -> &'static str {
         match self {

@@ -21,6 +21,7 @@ mod error;
 mod keys;
 mod lower;
 mod metrics;
+mod privileges;
 mod raw;
 mod read;
 mod servers;
@@ -43,9 +44,11 @@ pub(crate) use self::current::CurrentLimits;
 pub use self::error::{Finding, Location, Problems, Warning};
 use self::keys::{Integer, Typed};
 pub use self::keys::{KEYS, Key, Kind, URL_VARIABLE};
+pub use self::privileges::Privileges;
 use self::read::Values;
 pub use self::settings::{Flag, Sources};
 use self::settings::{GivenValues, Shown};
+pub(crate) use self::users::constant_time_eq;
 pub use self::users::{DEFAULT_USER, User, Users};
 use crate::limits::{LISTEN_DEFAULT, NODE_TIMEOUT_MS_DEFAULT, SILENCE_TIMEOUT_MS_DEFAULT};
 pub use crate::telemetry::Format as LogFormat;
@@ -267,30 +270,6 @@ impl From<Address> for Listen {
     /// Creates a listener with default options, which serves all commands.
     fn from(address: Address) -> Self {
         Self { address, locks_only: false, replicas: false, mode: None, group: None, tls: None }
-    }
-}
-
-/// The credentials with which the proxy connects to the upstream's servers. Those for sentinels do not count.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct UpstreamSecrets {
-    /// Whether any server's address has a password.
-    pub has_password: bool,
-    /// Whether the proxy presents a client certificate to any server.
-    pub has_certificate: bool,
-}
-
-impl UpstreamSecrets {
-    /// Returns which credentials `upstream` has.
-    pub fn of(upstream: &Upstream) -> Self {
-        let servers: Vec<_> = match upstream {
-            Upstream::Service(service) => vec![(&service.password, &service.tls)],
-            _ => upstream.endpoints().iter().map(|server| (&server.password, &server.tls)).collect(),
-        };
-        let has_identity = |tls: &Arc<ClientTls>| tls.files().identity.is_some();
-        Self {
-            has_password: servers.iter().any(|(password, _)| password.is_some()),
-            has_certificate: servers.iter().any(|(_, tls)| tls.as_ref().is_some_and(has_identity)),
-        }
     }
 }
 

@@ -28,6 +28,9 @@ pub const GUARD_SILENCE: Duration = Duration::from_secs(1);
 pub const GUARDS_IN_FLIGHT: usize = 64;
 /// How many pairs of a user and a key the proxy remembers the upstream's verdict for.
 pub const KNOWN_PERMISSIONS: usize = 16_384;
+
+/// Maximum number of keys for which one connection remembers that its user on the upstream may write them.
+pub const PROBED_KEYS: usize = 1024;
 /// The least time between a database's claim and its check, in which a rival claim arrives.
 pub const CLAIM_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause between attempts to scan the upstream for a pattern's locks.

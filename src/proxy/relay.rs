@@ -19,6 +19,7 @@ pub(crate) mod client;
 mod cluster;
 mod dial;
 mod hang;
+mod known_login;
 mod line;
 mod replicas;
 mod selection;
@@ -33,6 +34,7 @@ use std::time::Duration;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use redlock_metrics::counters::Counters;
+use redlock_net::Conversation;
 use redlock_net::sentinel::FailureLog;
 use tokio::io::Interest;
 use tokio::sync::{Notify, watch};
@@ -42,6 +44,7 @@ pub use self::cluster::ClusterCheck;
 use self::dial::Dialled;
 pub use self::dial::{ConfiguredPassword, ConnectOptions, Credentials, OpenError, Opened, implies_authenticated};
 use self::hang::HangCheck;
+pub(crate) use self::known_login::KnownLogin;
 pub use self::line::{Line, LineChoice, LinePlan, Lines, NextRequest, Opening, ReplyBacklog};
 use self::replicas::ReadServers;
 pub use self::selection::Attachment;
@@ -52,7 +55,7 @@ use self::sharing::moves::Moves;
 use self::sharing::pools::Pools;
 use self::sharing::reserve::{Login, Logins};
 pub use self::status::UpstreamStatus;
-use crate::config::{Address, Config, Endpoint, Tcp, Upstream, UpstreamDown, UpstreamSecrets, UpstreamSharing};
+use crate::config::{Address, Config, Endpoint, Privileges, Tcp, Upstream, UpstreamDown, UpstreamSharing};
 use crate::drain::Drain;
 use crate::limits::{
     LEFTOVER_BYTES, SHARED_NESTING, UPSTREAM_CHECK_INTERVAL, UPSTREAM_CHECK_MIN_INTERVAL, UPSTREAM_ROLE_CHECK_INTERVAL,
@@ -71,10 +74,11 @@ pub(crate) const UPSTREAM_CHECKS_PASSWORDS: &str = "if the upstream checks the c
 #[derive(Debug)]
 pub struct Upstreams {
     upstream: Upstream,
-    secrets: UpstreamSecrets,
+    has_password: bool,
     /// Whether any configuration since the start has left authentication to the upstream. Health checks then also ask
     /// without the configured password. Otherwise they do not, since the server would count each refusal as an error.
     has_untrusted_clients: AtomicBool,
+    known_login: KnownLogin,
     /// When the last probe for new clients began. It is locked while one is in flight.
     last_auth_probe: tokio::sync::Mutex<Option<Instant>>,
     chosen: watch::Sender<Chosen>,
@@ -125,8 +129,9 @@ impl Upstreams {
         pools.unread.set_limits(&config.limits);
         Some(Self {
             chosen: Chosen::new(&upstream),
-            secrets: UpstreamSecrets::of(&upstream),
+            has_password: Privileges::of_upstream(&upstream).has_password,
             has_untrusted_clients: (!config.all_users().are_trusted()).into(),
+            known_login: KnownLogin::default(),
             last_auth_probe: tokio::sync::Mutex::default(),
             upstream,
             attachments: Arc::default(),
@@ -176,7 +181,7 @@ impl Upstreams {
             timeout(self.answer_timeout, dialled).await.unwrap_or_else(|_| Err(self.timeout_error()))
         };
         let is_withheld = options.configured_password == ConfiguredPassword::Withheld;
-        let is_anonymous = options.credentials.0.is_empty() && (is_withheld || !self.secrets.has_password);
+        let is_anonymous = options.credentials.0.is_empty() && (is_withheld || !self.has_password);
         match &opened {
             Ok(opened) => {
                 self.counters.relay_connections.increment();
@@ -241,6 +246,7 @@ impl Upstreams {
         login: Option<&Login>,
     ) -> Result<Opened, OpenError> {
         let mut server = dial::reach(endpoint, &self.tcp, self.connect_timeout, self.reply_nesting).await?;
+        self.require_checks(&mut server, endpoint).await?;
         // Query the run ID before the client's AUTH if possible. Otherwise a denied INFO would appear in the ACL LOG
         // under the client's user.
         let mut run = match self.logins.find(&Credentials::default()).filter(|_| endpoint.password.is_none()) {
@@ -270,6 +276,16 @@ impl Upstreams {
         })
     }
 
+    /// Fails if the server is relied on to check logins, and would not.
+    async fn require_checks(&self, server: &mut Conversation, endpoint: &Endpoint) -> Result<(), OpenError> {
+        let is_relied_on = endpoint.password.is_some() || self.has_untrusted_clients.load(Ordering::Relaxed);
+        if is_relied_on { dial::require_checks(server, endpoint).await } else { Ok(()) }
+    }
+
+    pub(crate) fn known_login(&self) -> &KnownLogin {
+        &self.known_login
+    }
+
     /// Returns whether `credentials` are empty and the upstream is known to require a password.
     fn needs_password_for(&self, credentials: &Credentials) -> bool {
         credentials.0.is_empty() && self.auth_requirement().needs_password()
@@ -284,9 +300,9 @@ impl Upstreams {
         }
     }
 
-    /// Returns which credentials the proxy has for the upstream.
-    pub fn secrets(&self) -> UpstreamSecrets {
-        self.secrets
+    /// Returns whether any of the upstream's servers has a password in its address.
+    pub fn has_password(&self) -> bool {
+        self.has_password
     }
 
     /// Updates [`Self::auth_requirement`] with a probe that begins after this call, unless the upstream does not answer

@@ -49,6 +49,7 @@ use self::closing::{Activity, Expiry, Idle};
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
 pub(crate) use self::operators::listing::{Overview, overview};
 use self::protection::Origin;
+pub(crate) use self::protection::admits_anonymous_viewer;
 use self::refresh::Refresh;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
 pub use self::service::{ServerInfo, Service};
@@ -357,6 +358,10 @@ impl Session {
                 None => self.expel(&previous.name, "its user was removed, or now needs a password"),
                 Some(user) if !self.may_continue(&previous.rights, &user.rights) => {
                     self.expel(&previous.name, "its user may no longer use a lock that it holds or waits for");
+                }
+                // It may have subscribed to the upstream's data.
+                Some(user) if previous.rights.relay && !user.rights.relay && self.relay.is_some() => {
+                    self.expel(&previous.name, "its user may no longer relay commands");
                 }
                 Some(_) => {}
             },

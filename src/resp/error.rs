@@ -78,7 +78,9 @@ pub enum CommandError {
         largest_ms: u64,
     },
     /// The ttl exceeds the configured `max_ttl_ms`.
-    #[error("ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds; {RAISE}")]
+    #[error(
+        "MAXTTL {largest_ms} invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds; {RAISE}"
+    )]
     TtlTooLong {
         /// The command's name, in lower case.
         command: &'static str,
@@ -90,8 +92,8 @@ pub enum CommandError {
     /// The ttl is within the configured `max_ttl_ms`, but that setting is not in effect yet, because some primary still
     /// stores a lower maximum.
     #[error(
-        "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds, until all primaries have \
-         learnt max_ttl_ms={configured_ms}, for which all of them must be connected"
+        "MAXTTL {largest_ms} invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds, until \
+         all primaries have learnt max_ttl_ms={configured_ms}, for which all of them must be connected"
     )]
     TtlNotInForce {
         /// The command's name, in lower case.
@@ -253,7 +255,7 @@ pub enum CommandError {
     #[error("ERR timeout is negative")]
     TimeoutNegative,
     /// The wait timeout exceeds the configured maximum.
-    #[error("ERR timeout is out of range: at most {} milliseconds", .0.as_millis())]
+    #[error("MAXWAIT {ms} timeout is out of range: at most {ms} milliseconds", ms = .0.as_millis())]
     TimeoutRange(Duration),
     /// The count given with the `PERMITS` option is out of range.
     #[error("ERR PERMITS is out of range: 1 to {PERMITS}")]
@@ -265,6 +267,9 @@ pub enum CommandError {
     /// SHARED and PERMITS are mutually exclusive.
     #[error("ERR SHARED cannot be combined with PERMITS: a lock has either unlimited or counted holders")]
     SharedPermits,
+    /// `TAKEOVER` without `OWNER`, or with `SHARED`.
+    #[error("ERR TAKEOVER needs OWNER, and cannot be combined with SHARED")]
+    TakeOver,
     /// An extension has both WITHIN and WAIT.
     #[error("ERR WITHIN cannot be combined with WAIT: pass either your remaining validity or a timeout")]
     WithinWait,

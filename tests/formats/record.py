@@ -157,8 +157,11 @@ class Scene(ExitStack):
             for token, score in zip(pairs[::2], pairs[1::2]):
                 yield f"ZADD {name} <now+{rounded(int(float(score)) - now_ms - 1000)}> {quoted(token)}"
             yield f"PEXPIRE {name} {rounded(ttl_ms)}"
+        elif server("TYPE", key) == b"hash":
+            yield f"HSET {name} " + " ".join(relative(quoted(word), now_ms) for word in server("HGETALL", key))
+            yield f"PEXPIRE {name} {rounded(ttl_ms)}"
         elif (value := server("GET", key)) is not None:
-            value = quoted(value)
+            value = relative(quoted(value), now_ms)
             for number, (other, run) in enumerate(zip(self.servers, self.runs), 1):
                 value = value.replace(run, f"<run{number}>").replace(other.address, f"<address{number}>")
             if key.endswith(b":evicted"):
@@ -171,6 +174,13 @@ class Scene(ExitStack):
 def quoted(value):
     text = "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\<' else f"\\x{byte:02x}" for byte in value)
     return f'"{text}"' if " " in text else text
+
+
+def relative(value, now_ms):
+    """Replaces the expiry times of a shadow's entries."""
+    if "redlock-proxy:shadow" not in value:
+        return value
+    return re.sub(r"(?<==)\d{13}\b", lambda time: f"<now+{rounded(int(time[0]) - now_ms - 1000)}>", value)
 
 
 def rounded(time_ms):
@@ -364,6 +374,48 @@ def switch(scene):
     scene.dump(1, 2, 3, 4)
 
 
+def shadows(scene):
+    """Adopted locks have shadows on the upstream, which was once a primary, and their pattern has its flags."""
+    scene.start_servers()
+    upstream = scene.servers[3]
+    upstream("SET", "redlock-proxy:marker", "left by another set")
+    proxy = scene.start_proxy(upstream=upstream.address, adopt="lock:*")
+    eventually(lambda: all(server("KEYS", "*:echo:*") for server in scene.servers[:3]))
+    assert proxy("SET", "lock:taken", "me", "NX", "PX", HOUR)
+    for _ in range(2):
+        assert proxy("EVAL", ENTER, 1, "lock:entered", "me", HOUR) is None
+    scene.claims += ["string lock:taken me", "hash lock:entered me"]
+    time.sleep(0.2)
+    scene.dump(1, 2, 3, 4)
+
+
+def auxiliary(scene):
+    """A step of a job holds its turn, and a ShedLock task its second lock."""
+    scene.start_servers()
+    proxy = scene.start_proxy()
+    job = [BINARY, "run", "--via", proxy.address, "--ttl", "50m", "--owner", "ci", "deploy", "--"] * 2
+    outer = subprocess.Popen([*job, "cat"], stdin=subprocess.PIPE)
+    for key in ["deploy", "deploy#nested"]:
+        token = eventually(lambda key=key: scene.servers[0]("GET", key))
+        scene.claims.append(f"exclusive {key} {token.decode()}")
+    for key in ["shedlock:report", "shedlock:report#running"]:
+        scene.hold(proxy, "exclusive", key, "OWNER", "worker-7")
+    settle()
+    scene.dump(1, 2, 3)
+    outer.communicate()
+
+
+def lowering(scene):
+    """`max_ttl_ms` is being lowered from two hours to one."""
+    scene.start_servers()
+    scene.start_proxy(max_ttl_ms=2 * HOUR).kill()
+    proxy = scene.start_proxy()
+    scene.hold(proxy, "exclusive", "plain")
+    subprocess.run([BINARY, "primaries", "lower-max-ttl", "--via", proxy.address], check=True, stdout=sys.stderr)
+    eventually(lambda: all(b">" in server("GET", "redlock-proxy:marker") for server in scene.servers[:3]))
+    scene.dump(1, 2, 3)
+
+
 # Each scene, and the first release that has it.
 SCENES = [
     (locks, (0, 1)),
@@ -377,6 +429,9 @@ SCENES = [
     (seals, (0, 6)),
     (clock_step, (0, 7)),
     (switch, (0, 7)),
+    (shadows, (0, 10)),
+    (auxiliary, (0, 10)),
+    (lowering, (0, 10)),
 ]
 
 print(f"# The keys that redlock-proxy {RELEASE} has stored, as printed by record.py. Never edit this file.")

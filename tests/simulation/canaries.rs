@@ -184,6 +184,10 @@ pub(crate) enum Canary {
     TwoAttempts,
     /// No notice reaches another proxy.
     NoticesLost,
+    /// An `OWNER` takes the lock over without `TAKEOVER`.
+    LabelTakesOver,
+    /// A permit leaves nothing under its semaphore's name.
+    NoEntries,
     /// Most acquires are never sent.
     AcquiresLost,
 }
@@ -229,6 +233,11 @@ impl Canary {
             ),
             (Self::CommitWithoutComparing, "take_over") => {
                 (COMPARISON, "redis.call('get', key) ~= expected and (ttl ~= '1' or not redis.call('get', key))")
+            }
+            (Self::NoEntries, "permit") => {
+                return source
+                    .replace("take_shared(name, entry_of(token), ttl)", "1")
+                    .replace("extend_shared(name, entry, ttl)", "1");
             }
             (Self::TombstoneIgnored, "reclaim") => ("redis.call('get', tombstone)", "nil"),
             (Self::TombstoneIgnored, "reclaim_many") => {

@@ -40,6 +40,8 @@ pub(crate) struct Client {
     /// A semaphore has two permits, and so many more.
     pub(crate) more_permits: u16,
     pub(crate) owner: Option<usize>,
+    /// Whether its owner is only a label, without `TAKEOVER`.
+    pub(crate) is_label: bool,
     /// 0 for the longest.
     pub(crate) ttl: Ms,
     pub(crate) wait: Ms,
@@ -142,6 +144,16 @@ impl Client {
 
     pub(crate) fn permits(&self) -> u16 {
         2 + self.more_permits
+    }
+
+    pub(crate) fn takes_over(&self) -> bool {
+        self.owner.is_some() && !self.is_label && !matches!(self.kind, Kind::Shared | Kind::Adopted)
+    }
+
+    /// Whether one asks for a permit, and the other for anything but a permit of the same semaphore.
+    pub(crate) fn disagrees_with(&self, other: &Self) -> bool {
+        let size = |it: &Self| (it.kind == Kind::Permit).then(|| it.permits());
+        self.lock == other.lock && size(self) != size(other)
     }
 
     /// Returns the keys that it may get.

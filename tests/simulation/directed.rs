@@ -37,6 +37,7 @@ pub(crate) const ONCE: Client = Client {
     kind: Kind::Plain,
     more_permits: 0,
     owner: None,
+    is_label: false,
     ttl: 0,
     wait: 0,
     waits_again: false,

@@ -9,6 +9,7 @@ mod busy;
 mod crowd;
 mod deployment;
 mod leftovers;
+mod namesakes;
 mod routine;
 mod troubles;
 
@@ -35,6 +36,7 @@ pub(crate) fn generate_mixed(seed: u64) -> Schedule {
     if is_routine(seed) {
         crowd::enlarge(&mut schedule);
     }
+    namesakes::add(&mut schedule);
     schedule
 }
 

@@ -21,6 +21,7 @@ const ENOUGH: &[(&str, u64)] = &[
     ("renewals", 20_000),
     ("releases", 25_000),
     ("true nulls", 12_000),
+    ("nulls for another kind", 500),
     ("grants in order", 6_000),
     ("waits with a reason", 2_000),
     ("fencing tokens compared", 3_000),

@@ -1,6 +1,8 @@
 //! Authentication of clients to the proxy, and of the proxy to its primaries.
 
 mod anonymous;
+mod lending;
+mod logins;
 mod remote;
 
 use std::fs;
@@ -187,7 +189,7 @@ async fn primary_password_comes_from_address_or_file() {
     let primary = |address: String| format!("  - address: {address}\n    password_file: {password_file}\n");
     let primaries: Vec<String> = fleet.addresses().into_iter().map(primary).collect();
     let config = secret(&folder, "redlock-proxy.yaml", &format!("primaries:\n{}", primaries.concat()));
-    let options = ProxyOptions::default().argument("--config").argument(config);
+    let options = ProxyOptions::default().argument("--config").argument(config).password("own");
     locks(&start(options).await).await;
 }
 

@@ -65,7 +65,7 @@ async fn takes_every_kind(kind: Kind) {
     let options = options.set("upstream", upstream.address()).set("adopt", "lock:*");
     let (one, other) = (start(options.clone()).await, start(options).await);
     let mut client = one.connect().await;
-    for words in [&[][..], &["FENCE"], &["OWNER", "me"], &["SESSION"], &["SHARED"], &["PERMITS", "1"]] {
+    for words in [&[][..], &["FENCE"], &["OWNER", "me", "TAKEOVER"], &["SESSION"], &["SHARED"], &["PERMITS", "1"]] {
         let name = format!("{{job}}{}", words.concat());
         let reply = client.call(&[&["RLOCK", &name, "60000"], words].concat()).await;
         let token = reply.items()[0].text();

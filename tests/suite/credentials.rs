@@ -107,7 +107,9 @@ async fn create_documented_user(server: &Server, name: &str, more: &[&str]) -> S
 /// Uses every kind of lock, and waits until the proxy has repeated its periodic checks of `primary`.
 async fn exercise(proxy: &Proxy, primary: &Server) {
     let mut client = proxy.connect().await;
-    for options in [&[][..], &["OWNER", "me", "FENCE"], &["SHARED"], &["PERMITS", "2"], &["SESSION", "WAIT", "100"]] {
+    for options in
+        [&[][..], &["OWNER", "me", "TAKEOVER", "FENCE"], &["SHARED"], &["PERMITS", "2"], &["SESSION", "WAIT", "100"]]
+    {
         let key = unique_key("rights");
         let token = client.call(&[&["RLOCK", &key, LONGEST_TTL], options].concat()).await.items()[0].text();
         assert!(client.call(&["REXTEND", &key, &token, LONGEST_TTL]).await.integer() > 0);

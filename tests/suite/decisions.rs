@@ -44,7 +44,7 @@ async fn each_lock_command_is_one_line_with_its_votes() {
     for format in FORMATS {
         let logging = Logging::start(format).await;
         let (mut client, key) = (logging.proxy.connect().await, unique_key("decisions"));
-        let lock = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "worker:7"]).await);
+        let lock = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "worker:7", "TAKEOVER"]).await);
         let line = logging.line(&key, ("verdict", "granted")).await;
         assert!(line.contains(&logging.field("owner", "worker:7")), "{line}");
         assert!(line.contains("ttl_ms") && line.contains("30000") && line.contains("elapsed_us"), "{line}");
@@ -55,10 +55,10 @@ async fn each_lock_command_is_one_line_with_its_votes() {
         let grants = line.matches(" granted").count();
         assert!((2..=3).contains(&grants), "a quorum of votes: {line}");
 
-        assert!(client.call(&["RLOCK", &key, "30000", "OWNER", "other"]).await.is_null());
+        assert!(client.call(&["RLOCK", &key, "30000", "OWNER", "other", "TAKEOVER"]).await.is_null());
         let line = logging.line(&key, ("verdict", "held")).await;
         assert!(line.contains(&logging.field("owner", "other")), "{line}");
-        granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "worker:7"]).await);
+        granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "worker:7", "TAKEOVER"]).await);
         logging.line(&key, ("verdict", "taken over")).await;
         assert_eq!(client.call(&["REXTEND", &key, &lock.token, "30000"]).await, Value::NullBulk);
         logging.line(&key, ("verdict", "lost")).await;

@@ -39,8 +39,9 @@ fn times() -> Vec<Row> {
     }
     for number in ["3", "1", "0", "-1", "-9223372036854775808", "60001", "9223372036854775807"] {
         for (name, line) in [("rlock", format!("RLOCK k {number}")), ("rextend", format!("REXTEND k t {number}"))] {
-            let advice = if number.starts_with(['6', '9']) { RAISE_MAX_TTL } else { "" };
-            let error = format!("ERR invalid expire time in '{name}' command: 4 to 60000 milliseconds{advice}");
+            let (code, advice) =
+                if number.starts_with(['6', '9']) { ("MAXTTL 60000", RAISE_MAX_TTL) } else { ("ERR", "") };
+            let error = format!("{code} invalid expire time in '{name}' command: 4 to 60000 milliseconds{advice}");
             rows.push(row(&line, &error));
         }
     }

@@ -58,7 +58,7 @@ impl Contest {
             if self.work == Work::Mixed && random.below(20) == 0 {
                 // Disconnect without reading the reply, then reconnect. The abandoned attempt must not block the retry
                 // or leak records.
-                client.send(&["RLOCK", key, OWNED_TTL, "OWNER", &name]).await;
+                client.send(&["RLOCK", key, OWNED_TTL, "OWNER", &name, "TAKEOVER"]).await;
                 client = self.proxies[random.below(2)].connect().await;
             }
             if !self.take_and_release(&mut client, &name, key, &mut random).await {
@@ -71,7 +71,7 @@ impl Contest {
     async fn take_and_release(&self, client: &mut ByteClient, name: &str, key: &str, random: &mut Random) -> bool {
         let mixed = self.work == Work::Mixed;
         let leave = mixed && random.below(10) == 0;
-        let options: &[&str] = if mixed && !leave && random.below(2) == 0 { &["OWNER", name] } else { &[] };
+        let options: &[&str] = if mixed && !leave && random.below(2) == 0 { &["OWNER", name, "TAKEOVER"] } else { &[] };
         let ttl = match self.work {
             _ if leave => "300",
             _ if !options.is_empty() => OWNED_TTL,

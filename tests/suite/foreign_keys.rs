@@ -13,7 +13,8 @@ const VALUES: [&str; 7] = [
     "ZADD key 1 a 2 b",
     "ZADD key 4102444800000 due",
 ];
-const MODES: [&str; 8] = ["", "FENCE", "OWNER me", "SESSION", "WAIT 5", "SHARED", "SHARED SESSION", "PERMITS 99"];
+const MODES: [&str; 8] =
+    ["", "FENCE", "OWNER me TAKEOVER", "SESSION", "WAIT 5", "SHARED", "SHARED SESSION", "PERMITS 99"];
 
 fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()

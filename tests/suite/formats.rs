@@ -260,3 +260,35 @@ async fn a_pending_pattern_stays_switched() {
         assert_locks_go_on(&proxy, &set.scene).await;
     }
 }
+
+#[tokio::test]
+async fn shadows_still_exclude_direct_clients() {
+    for scene in Scene::all("shadows") {
+        let set = Opened::new(scene).await;
+        let proxy = set.proxy().await;
+        assert_extended(&proxy, &set.scene).await;
+        for holder in &set.scene.holders {
+            assert!(set.fleet[3].exists(&holder.key).await, "{holder:?}");
+        }
+        assert_locks_go_on(&proxy, &set.scene).await;
+    }
+}
+
+#[tokio::test]
+async fn auxiliary_locks_go_on() {
+    for scene in Scene::all("auxiliary") {
+        let set = Opened::new(scene).await;
+        assert_locks_go_on(&set.proxy().await, &set.scene).await;
+    }
+}
+
+#[tokio::test]
+async fn a_max_ttl_that_is_being_lowered_limits_ttls() {
+    for scene in Scene::all("lowering") {
+        let set = Opened::new(scene).await;
+        let proxy = set.proxy().await;
+        assert!(proxy.command(&["RLOCK", "another", "3600001"]).await.is_error_with("MAXTTL 3600000"));
+        assert_locks_go_on(&proxy, &set.scene).await;
+        assert_eq!(proxy.counter("quarantines").await, 0);
+    }
+}

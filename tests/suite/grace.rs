@@ -49,9 +49,12 @@ async fn reclaims_and_releases(kind: Kind, lost: usize) {
     let mut fleet = Fleet::start(kind, 3).await;
     let (proxy, other) = (start(options(&fleet)).await, start(options(&fleet)).await);
     let mut locks = Vec::new();
-    for (key, mode) in
-        [("job", &["OWNER", "me"][..]), ("read", &["SHARED"]), ("read", &["SHARED"]), ("pool", &["PERMITS", "2"])]
-    {
+    for (key, mode) in [
+        ("job", &["OWNER", "me", "TAKEOVER"][..]),
+        ("read", &["SHARED"]),
+        ("read", &["SHARED"]),
+        ("pool", &["PERMITS", "2"]),
+    ] {
         locks.push((key, take(&proxy, key, mode).await));
     }
     let pair = granted(&proxy.command(&["RMLOCK", "2", "a", "b", "60000"]).await).token;
@@ -106,8 +109,9 @@ async fn fencing_tokens_keep_growing_after_the_only_survivor_stops() {
     let grows = async |setting| {
         let mut fleet = Fleet::start(Kind::any(), 3).await;
         let proxy = start(options(&fleet).set("reclaim", setting)).await;
-        let fence =
-            async || proxy.command(&["RLOCK", "job", "60000", "FENCE", "OWNER", "me"]).await.items()[2].integer();
+        let fence = async || {
+            proxy.command(&["RLOCK", "job", "60000", "FENCE", "OWNER", "me", "TAKEOVER"]).await.items()[2].integer()
+        };
         // As if the clock of one primary were five minutes ahead.
         let ahead = fence().await + 300_000_000;
         settled(&proxy).await;
@@ -285,7 +289,7 @@ async fn operators_and_scripts_are_served_in_a_grace_period() {
 async fn the_locks_of_a_surviving_primary_are_listed_and_named_in_the_plan() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;
-    take(&proxy, "plain", &["OWNER", "host-1"]).await;
+    take(&proxy, "plain", &["OWNER", "host-1", "TAKEOVER"]).await;
     take(&proxy, "readers", &["SHARED"]).await;
     take(&proxy, "permits", &["PERMITS", "3"]).await;
     fleet[2].command(&["SET", "cached", "page", "EX", "60"]).await;

@@ -101,7 +101,7 @@ async fn every_end_has_its_reason() {
     assert_has(&history(&proxy, "job:broken", 2).await[1], &broken);
 
     for _ in 0..2 {
-        granted(&client.call(&["RLOCK", "job:retried", LONGEST_TTL, "OWNER", "me"]).await);
+        granted(&client.call(&["RLOCK", "job:retried", LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await);
     }
     let retried = history(&proxy, "job:retried", 3).await;
     assert_has(&retried[1], &json!({ "reason": "taken_over", "hold": retried[0]["hold"] }));

@@ -180,6 +180,8 @@ async fn permit_is_found_and_broken_whatever_its_number() {
                 let record = format!("redlock-proxy:permit:{number}:{key}");
                 assert_eq!(server.command(&["SET", &record, &token, "PX", "60000"]).await, Value::ok());
             }
+            // A renewal gives it its entry.
+            assert!(client.call(&["REXTEND", &key, &format!("{token}.{number}"), "60000"]).await.integer() > 0);
             if is_silent {
                 rig.relays[0].set_both(Fault::Hold);
             }

@@ -32,6 +32,7 @@ mod history;
 mod hostile;
 mod hostile_corpus;
 mod inspect;
+mod kinds;
 mod limits;
 mod links;
 mod listeners;

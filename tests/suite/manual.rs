@@ -3,6 +3,7 @@
 //! * `page` parses a Markdown file: headings, links, code blocks and their run directives.
 //! * `shell` provides a shell in its own network namespace, and `transcript` compares its output with the page.
 //! * `links` finds broken links and anchors, and `reference` checks that the manual's lists are complete.
+//! * `upgrade` follows the previous release's manual.
 //!
 //! A `console` block is run as written, unless an HTML comment above it gives a directive:
 //!
@@ -20,3 +21,4 @@ mod page;
 mod reference;
 mod shell;
 mod transcript;
+mod upgrade;

@@ -90,7 +90,7 @@ async fn rmlock_keeps_none_when_one_is_held() {
         assert_eq!(call(&mut client, "RMLOCK", &keys, &["30000"]).await, Value::NullArray);
         for (index, key) in keys.iter().enumerate().filter(|(index, _)| *index != 2) {
             no_primary_holds(rig.fleet, key).await;
-            granted(&client.call(&["RLOCK", key, "30000", "OWNER", &index.to_string()]).await);
+            granted(&client.call(&["RLOCK", key, "30000", "OWNER", &index.to_string(), "TAKEOVER"]).await);
         }
         for server in rig.fleet.iter() {
             server.del(&keys[2]).await;
@@ -121,8 +121,8 @@ async fn rmlock_owner_takes_over_all_or_keeps_its_locks() {
     let rig = Rig::shared(Kind::any(), 3).await;
     let mut client = rig.proxy.connect().await;
     let keys = keys(3);
-    let first = granted(&call(&mut client, "RMLOCK", &keys, &["30000", "OWNER", "me"]).await);
-    let second = granted(&call(&mut client, "RMLOCK", &keys, &["30000", "OWNER", "me"]).await);
+    let first = granted(&call(&mut client, "RMLOCK", &keys, &["30000", "OWNER", "me", "TAKEOVER"]).await);
+    let second = granted(&call(&mut client, "RMLOCK", &keys, &["30000", "OWNER", "me", "TAKEOVER"]).await);
     assert_ne!(first.token, second.token);
     assert_eq!(call(&mut client, "RMUNLOCK", &keys, &[&first.token]).await, Value::Integer(0));
 
@@ -130,7 +130,7 @@ async fn rmlock_owner_takes_over_all_or_keeps_its_locks() {
     let further = unique_key("several");
     granted(&client.call(&["RLOCK", &further, "30000"]).await);
     let wanted = [&keys[..], std::slice::from_ref(&further)].concat();
-    assert_eq!(call(&mut client, "RMLOCK", &wanted, &["30000", "OWNER", "me"]).await, Value::NullArray);
+    assert_eq!(call(&mut client, "RMLOCK", &wanted, &["30000", "OWNER", "me", "TAKEOVER"]).await, Value::NullArray);
     assert_eq!(call(&mut client, "RMUNLOCK", &keys, &[&second.token]).await, Value::Integer(3));
 }
 

@@ -1,4 +1,4 @@
-//! OWNER makes a retry safe through any proxy, and never takes over another owner's lock.
+//! TAKEOVER makes a retry safe through any proxy, and never takes over another owner's lock.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ async fn owner_retries_through_another_proxy_at_once() {
             relay.set(Direction::ToClient, Fault::Hold);
         }
         let mut client = first.connect().await;
-        client.send(&["RLOCK", &key, "30000", "OWNER", "me"]).await;
+        client.send(&["RLOCK", &key, "30000", "OWNER", "me", "TAKEOVER"]).await;
         eventually(async || fleet.holding(&key).await == 3, "the first try to have set its records").await;
         let previous = fleet.get(&key).await.into_iter().flatten().next().expect("a record");
         // Now hold back what the first proxy sends: the withdrawals that follow as soon as the client is gone.
@@ -58,12 +58,12 @@ async fn owner_retries_through_another_proxy_at_once() {
         eventually(async || first.counter("withdrawals_pending").await > 0, "the first try to be given up").await;
 
         let mut others = second.connect().await;
-        assert_eq!(Lock::of(&others.call(&["RLOCK", &key, "30000", "OWNER", "other"]).await), None);
+        assert_eq!(Lock::of(&others.call(&["RLOCK", &key, "30000", "OWNER", "other", "TAKEOVER"]).await), None);
         let mut retry = second.connect().await;
-        let lock = granted(&retry.call(&["RLOCK", &key, "30000", "OWNER", "me"]).await);
+        let lock = granted(&retry.call(&["RLOCK", &key, "30000", "OWNER", "me", "TAKEOVER"]).await);
         assert_ne!(lock.token, previous);
         assert_eq!(second.counter("rlock_taken_over").await, 1);
-        assert_eq!(Lock::of(&others.call(&["RLOCK", &key, "30000", "OWNER", "other"]).await), None);
+        assert_eq!(Lock::of(&others.call(&["RLOCK", &key, "30000", "OWNER", "other", "TAKEOVER"]).await), None);
 
         // The first attempt's withdrawals arrive, and no longer match any record.
         for relay in &to_first {
@@ -87,8 +87,8 @@ async fn take_over_invalidates_the_previous_token() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;
         let key = unique_key("again");
         let mut client = proxy.connect().await;
-        let first = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "me"]).await);
-        let second = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "me"]).await);
+        let first = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "me", "TAKEOVER"]).await);
+        let second = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "me", "TAKEOVER"]).await);
         assert!(first.token.starts_with("me:") && second.token.starts_with("me:"));
         assert_ne!(first.token, second.token);
         assert!(second.validity > 29_000, "{second:?}");
@@ -96,7 +96,7 @@ async fn take_over_invalidates_the_previous_token() {
         assert_eq!(client.call(&["RUNLOCK", &key, &first.token]).await, Value::Integer(0));
         primaries_with(fleet, &key, &second.token).await;
         assert_eq!(client.call(&["RUNLOCK", &key, &second.token]).await, Value::Integer(1));
-        granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "other"]).await);
+        granted(&client.call(&["RLOCK", &key, "30000", "OWNER", "other", "TAKEOVER"]).await);
     }
 }
 
@@ -107,8 +107,8 @@ async fn take_over_keeps_the_longer_ttl() {
         for (previous, asked, left) in [("50000", "10000", 40_000..=50_000), ("2000", "50000", 40_000..=50_000)] {
             let key = unique_key("longer");
             let mut client = proxy.connect().await;
-            client.call(&["RLOCK", &key, previous, "OWNER", "me"]).await;
-            let lock = granted(&client.call(&["RLOCK", &key, asked, "OWNER", "me"]).await);
+            client.call(&["RLOCK", &key, previous, "OWNER", "me", "TAKEOVER"]).await;
+            let lock = granted(&client.call(&["RLOCK", &key, asked, "OWNER", "me", "TAKEOVER"]).await);
             for server in primaries_with(fleet, &key, &lock.token).await {
                 let pttl = server.pttl(&key).await;
                 assert!(left.contains(&pttl), "{previous} taken over for {asked}: {pttl}");
@@ -124,7 +124,7 @@ async fn take_over_keeps_the_longer_ttl() {
 #[tokio::test]
 async fn different_owners_and_no_owner_exclude_each_other() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
-    let holders: [&[&str]; 3] = [&["OWNER", "a"], &["OWNER", "b"], &[]];
+    let holders: [&[&str]; 3] = [&["OWNER", "a", "TAKEOVER"], &["OWNER", "b", "TAKEOVER"], &[]];
     for holder in holders {
         let key = unique_key("others");
         let mut client = proxy.connect().await;
@@ -148,12 +148,12 @@ async fn owners_with_a_common_prefix_are_distinct() {
     for holder in names.into_iter().filter(|name| !name.is_empty()) {
         let key = unique_key("prefix");
         let mut client = proxy.connect().await;
-        let lock = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", holder]).await);
+        let lock = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", holder, "TAKEOVER"]).await);
         for other in names.into_iter().filter(|&other| other != holder && !other.is_empty()) {
-            let reply = client.call(&["RLOCK", &key, "30000", "OWNER", other]).await;
+            let reply = client.call(&["RLOCK", &key, "30000", "OWNER", other, "TAKEOVER"]).await;
             assert_eq!(Lock::of(&reply), None, "{holder:?} holds, {other:?} asks");
         }
-        let again = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", holder]).await);
+        let again = granted(&client.call(&["RLOCK", &key, "30000", "OWNER", holder, "TAKEOVER"]).await);
         assert_ne!(again.token, lock.token);
         assert_eq!(client.call(&["RUNLOCK", &key, &again.token]).await, Value::Integer(1));
     }
@@ -178,7 +178,7 @@ async fn only_records_in_the_owners_format_are_taken_over() {
         for server in fleet.iter() {
             server.command(&["SET", &key, &value, "PX", "30000"]).await;
         }
-        let reply = proxy.command(&["RLOCK", &key, "30000", "OWNER", "me"]).await;
+        let reply = proxy.command(&["RLOCK", &key, "30000", "OWNER", "me", "TAKEOVER"]).await;
         assert_eq!(Lock::of(&reply).is_some(), own, "{value}");
         assert!(own || fleet.get(&key).await.iter().all(|found| found.as_ref() == Some(&value)), "{value}");
     }
@@ -209,7 +209,7 @@ async fn stream_ends_before_the_take_over(settings: &[(&str, u64)]) {
             node.on("SET", Action::DelayReply(Duration::from_millis(400)));
         }
         let mut client = proxy.connect().await;
-        client.send(&["RLOCK", key, "30000", "OWNER", "me"]).await;
+        client.send(&["RLOCK", key, "30000", "OWNER", "me", "TAKEOVER"]).await;
         for node in &nodes {
             node.wait_for("SET", 1).await;
         }
@@ -250,7 +250,7 @@ async fn take_over_is_not_resent_after_the_attempt_has_failed() {
         };
         let key = unique_key("forgotten");
         let mut client = rig.proxy.connect().await;
-        let rlock = ["RLOCK", &key, "30000", "OWNER", "me"];
+        let rlock = ["RLOCK", &key, "30000", "OWNER", "me", "TAKEOVER"];
         let lock = granted(&client.call(&rlock).await);
         rig.settled().await;
         for server in rig.fleet.iter() {

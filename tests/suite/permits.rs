@@ -84,7 +84,7 @@ async fn free_semaphore_is_not_read_and_full_one_is_not_written() {
 async fn a_new_owner_reads_no_permits_and_may_take_its_own_over_later() {
     let rig = Rig::direct(Kind::any(), 1, &[]).await;
     let mut client = rig.proxy.connect().await;
-    let rlock = |owner| ["RLOCK", "exports", LONGEST_TTL, "OWNER", owner, "PERMITS", "1000", "NEW"];
+    let rlock = |owner| ["RLOCK", "exports", LONGEST_TTL, "OWNER", owner, "PERMITS", "1000"];
     let reads = rig.fleet[0].calls("mget").await;
     for _ in 0..10 {
         let lock = granted(&client.call(&rlock("passing")).await);
@@ -93,24 +93,21 @@ async fn a_new_owner_reads_no_permits_and_may_take_its_own_over_later() {
     assert_eq!(rig.fleet[0].calls("mget").await, reads + 1);
 
     let first = granted(&client.call(&rlock("staying")).await);
-    let second = granted(&client.call(&rlock("staying")[..7]).await);
+    let second = granted(&client.call(&[&rlock("staying")[..], &["TAKEOVER"]].concat()).await);
     assert_eq!(number(&first.token), number(&second.token));
     assert_eq!(client.call(&["RUNLOCK", "exports", &first.token]).await, Value::Integer(0));
 }
 
 #[tokio::test]
-async fn an_inspection_with_nopermits_sees_only_the_lock() {
+async fn an_inspection_reads_permits_only_of_a_held_semaphore() {
     let rig = Rig::direct(Kind::any(), 1, &[]).await;
-    let state = async |words: &[&str]| rig.proxy.command(words).await.field("state").map(Value::text);
+    let state = async |name: &str| rig.proxy.command(&["RINSPECT", name]).await.field("state").map(Value::text);
     granted(&rig.proxy.command(&["RLOCK", "exports", LONGEST_TTL, "PERMITS", "3"]).await);
-    assert_eq!(state(&["RINSPECT", "exports"]).await.as_deref(), Some("held"));
+    assert_eq!(state("exports").await.as_deref(), Some("held"));
 
     let reads = rig.fleet[0].calls("mget").await;
-    assert_eq!(state(&["RINSPECT", "exports", "nopermits"]).await.as_deref(), Some("free"));
+    assert_eq!(state("imports").await.as_deref(), Some("free"));
     assert_eq!(rig.fleet[0].calls("mget").await, reads);
-
-    granted(&rig.proxy.command(&["RLOCK", "exports", LONGEST_TTL]).await);
-    assert_eq!(state(&["RINSPECT", "exports", "NOPERMITS"]).await.as_deref(), Some("held"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -146,7 +143,7 @@ async fn clients_of_two_proxies_never_hold_more_than_permitted() {
 async fn owner_retry_gets_the_same_permit() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("permits"));
     let mut client = rig.proxy.connect().await;
-    let rlock = ["RLOCK", &key, LONGEST_TTL, "PERMITS", "9", "OWNER", "worker 7"];
+    let rlock = ["RLOCK", &key, LONGEST_TTL, "PERMITS", "9", "OWNER", "worker 7", "TAKEOVER"];
     let first = granted(&client.call(&rlock).await);
     let second = granted(&client.call(&rlock).await);
     assert_ne!(first.token, second.token);
@@ -183,7 +180,7 @@ async fn concurrent_requests_of_one_owner_hold_one_permit() {
             }
         };
         let ask_twice = async {
-            let again = [&rlock[..], &["OWNER", "me"]].concat();
+            let again = [&rlock[..], &["OWNER", "me", "TAKEOVER"]].concat();
             let [first, second] = &mut clients[..] else { unreachable!("there are two") };
             for round in 0..30 {
                 let (one, two) = tokio::join!(first.call(&again), second.call(&again));
@@ -217,7 +214,7 @@ async fn a_request_that_loses_every_free_permit_starts_over() {
             server.command(&["RPUSH", &record("exports", number), "rival"]).await;
         }
     }
-    let votes = async || join_all(fleet.iter().map(|server| server.calls("set"))).await.into_iter().sum::<u64>();
+    let votes = async || join_all(fleet.iter().map(|server| server.calls("get"))).await.into_iter().sum::<u64>();
 
     let before = votes().await;
     assert!(proxy.command(&["RLOCK", "exports", LONGEST_TTL, "PERMITS", "4"]).await.is_null());
@@ -240,17 +237,6 @@ async fn session_permit_is_renewed_and_its_loss_names_lock_and_token() {
     }
     let loss = Value::Push(vec![Value::bulk("rlock-lost"), Value::bulk(&key), Value::bulk(&lock.token)]);
     assert_eq!(client.read_reply().await, loss);
-}
-
-#[tokio::test]
-async fn permits_and_the_plain_lock_are_independent() {
-    let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("permits"));
-    let mut client = rig.proxy.connect().await;
-    let plain = granted(&client.call(&["RLOCK", &key, LONGEST_TTL]).await);
-    let permit = granted(&client.call(&["RLOCK", &key, LONGEST_TTL, "PERMITS", "1"]).await);
-    for token in [plain.token, permit.token] {
-        assert_eq!(client.call(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
-    }
 }
 
 #[tokio::test]

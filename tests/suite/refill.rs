@@ -150,7 +150,7 @@ async fn a_take_over_that_missed_a_primary_is_not_copied_back() {
         }
         locks.clear();
         for key in ["released", "held"] {
-            locks.push(granted(&proxy.command(&["RLOCK", key, HOUR, "OWNER", "me"]).await).token);
+            locks.push(granted(&proxy.command(&["RLOCK", key, HOUR, "OWNER", "me", "TAKEOVER"]).await).token);
         }
     }
     assert_eq!(proxy.command(&["RUNLOCK", "released", &locks[0]]).await, Value::Integer(1));

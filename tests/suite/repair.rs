@@ -14,7 +14,7 @@ const TTL: &str = "50000";
 /// Each kind of lock: its name, and the options of its RLOCK. The last is adopted.
 const LOCKS: [(&str, &[&str]); 6] = [
     ("plain", &[]),
-    ("owned", &["OWNER", "me", "FENCE"]),
+    ("owned", &["OWNER", "me", "TAKEOVER", "FENCE"]),
     ("read", &["SHARED"]),
     ("session", &["SESSION"]),
     ("pool", &["PERMITS", "1"]),
@@ -141,7 +141,7 @@ async fn a_lock_survives_a_granters_failure_before_its_repair() {
             match &lock.token {
                 _ if !renews => {}
                 Some(token) => {
-                    let reply = proxy.command(&["REXTEND", lock.name, token, TTL, "WAIT", "20000"]).await;
+                    let reply = proxy.command(&["REXTEND", lock.name, token, TTL, "WITHIN", "20000"]).await;
                     assert!(matches!(reply, Value::Integer(1..)), "{kind}, {}: {reply:?}", lock.name);
                 }
                 None => lock.renew(proxy).await,

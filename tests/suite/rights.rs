@@ -63,7 +63,7 @@ async fn the_documented_rights_are_enough() {
         let server = Server::start(kind, ServerOptions::default()).await;
         let proxy = start(patient([allow(&server, "redlock", &documented()).await])).await;
         let (key, mut client) = (unique_key("rights"), proxy.connect().await);
-        let take = ["RLOCK", &key, LONGEST_TTL, "OWNER", "me", "FENCE"];
+        let take = ["RLOCK", &key, LONGEST_TTL, "OWNER", "me", "TAKEOVER", "FENCE"];
         granted_with_number(&client.call(&take).await);
         let token = granted_with_number(&client.call(&take).await);
         assert!(client.call(&["REXTEND", &key, &token, LONGEST_TTL]).await.integer() > 0);

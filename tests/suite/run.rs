@@ -14,6 +14,7 @@ mod standby;
 mod steps;
 mod terminal;
 mod tree;
+mod upgrade;
 mod proxy_selection;
 
 use std::path::Path;

@@ -42,7 +42,7 @@ async fn becomes(proxy: &Proxy, key: &str, state: &str) {
 }
 
 async fn take_over(proxy: &Proxy, key: &str, term: &Term) {
-    proxy.command(&["RLOCK", key, "60000", "OWNER", term.owner(), "WAIT", "5000"]).await.items();
+    proxy.command(&["RLOCK", key, "60000", "OWNER", term.owner(), "TAKEOVER", "WAIT", "5000"]).await.items();
 }
 
 #[tokio::test]

@@ -44,10 +44,10 @@ async fn mixed_workload(proxy: &Proxy, nodes: &[ScriptedNode]) -> String {
     ];
     for (round, words) in errors.into_iter().enumerate() {
         let key = format!("job{round}");
-        for owner in [&[][..], &["OWNER", "me"]] {
+        for owner in [&[][..], &["OWNER", "me", "TAKEOVER"]] {
             let lock = granted(&client.call(&[&["RLOCK", &key, "30000"], owner].concat()).await);
             for command in [
-                &["RLOCK", &key, "30000", "OWNER", "other"][..],
+                &["RLOCK", &key, "30000", "OWNER", "other", "TAKEOVER"][..],
                 &["RLOCK", &key, "30000", "WAIT", "5"],
                 &["RMLOCK", "2", &key, "further", "30000"],
                 &["RINSPECT", &key],
@@ -83,7 +83,7 @@ async fn mixed_workload(proxy: &Proxy, nodes: &[ScriptedNode]) -> String {
     nodes[0].once("SET", Action::Silence);
     nodes[1].once("SET", Action::ExecuteThenReset);
     nodes[2].once("SET", Action::Reset);
-    shown.push(format!("{:?}", client.call(&["RLOCK", "lost", "1000", "OWNER", "me"]).await));
+    shown.push(format!("{:?}", client.call(&["RLOCK", "lost", "1000", "OWNER", "me", "TAKEOVER"]).await));
     let mut leaver = proxy.connect().await;
     leaver.send(&["RLOCK", "left", "1000"]).await;
     leaver.reset();

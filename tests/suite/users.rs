@@ -20,8 +20,8 @@ const NO_AUTH: &str = "NOAUTH Authentication required.";
 
 /// Two teams, which may each lock and inspect their own names, and an operator who may do everything except lock.
 const TEAMS: &str = "
-  - {name: red, password: hidden, lock: ['lock:red:*'], inspect: ['lock:red:*']}
-  - {name: blue, password: hidden, lock: ['lock:blue:*'], inspect: ['lock:blue:*']}
+  - {name: red, password: hidden, lock: ['lock:red:*'], inspect: ['lock:red:*'], relay: true}
+  - {name: blue, password: hidden, lock: ['lock:blue:*'], inspect: ['lock:blue:*'], relay: true}
   - {name: ops, password: hidden, inspect: ['*'], break: ['*'], admin: true}
 ";
 

@@ -68,7 +68,7 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
     Section { text: markdown(&headings, rows), ..Section::titled(title, [usual, large].concat()) }
 }
 
-/// The rows with `OWNER` are what the packages send.
+/// The rows with `OWNER` cost what the packages send.
 fn tasks(Size { permits, keys, .. }: Size) -> Vec<(&'static str, Task)> {
     let crowd = |commands: &str| Task::Protocol(CLIENTS, commands.to_owned());
     let alone = |commands: &str| Task::Protocol(1, commands.to_owned());
@@ -82,14 +82,13 @@ fn tasks(Size { permits, keys, .. }: Size) -> Vec<(&'static str, Task)> {
         ("`OWNER WAIT FENCE`", owned("WAIT 1000 FENCE")),
         ("`OWNER WAIT SHARED`", owned("WAIT 1000 SHARED")),
         ("`OWNER WAIT SESSION`", owned("WAIT 1000 SESSION")),
-        ("`OWNER WAIT PERMITS n NEW`", owned(&format!("WAIT 1000 PERMITS {permits} NEW"))),
         ("`OWNER WAIT PERMITS n`", owned(&format!("WAIT 1000 PERMITS {permits}"))),
+        ("`OWNER TAKEOVER WAIT PERMITS n`", owned(&format!("TAKEOVER WAIT 1000 PERMITS {permits}"))),
         (
             "`RMLOCK` and `RMUNLOCK`",
             crowd(&format!("RMLOCK {keys} 30000 OWNER host#% WAIT 1000; RMUNLOCK {keys} TOKEN")),
         ),
         ("`RINSPECT`, held", crowd("RINSPECT held:%")),
-        ("`RINSPECT NOPERMITS`, free", crowd("RINSPECT job:% NOPERMITS")),
         ("`RINSPECT`, free", crowd("RINSPECT job:%")),
         ("`RLOCKS`, one client", alone("RLOCKS")),
         ("`RLOCKS MATCH`, one client", alone("RLOCKS MATCH held:7")),

@@ -161,7 +161,7 @@ async def _leader(proxies: Proxies, election: str) -> str | None:
     give_up = now() + TIMEOUT
     try:
         while True:
-            reply = await proxies.ask("RINSPECT", election, "NOPERMITS")
+            reply = await proxies.ask("RINSPECT", election)
             fields = dict(zip(reply[::2], reply[1::2], strict=True))
             if fields["state"] == "held":
                 return str(fields["owner"] or "").rsplit("#", 1)[0]

@@ -200,6 +200,11 @@ class Proxy:
     def __init__(self, url: str, options: dict[str, Any]) -> None:
         fixed = {"protocol": 2, "decode_responses": True, "retry": Retry(NoBackoff(), 0), "socket_timeout": None}
         settings = {**options, **parse_address(url), **NO_CLIENT_INFO, **fixed}
+        if int(settings.get("db") or 0) != 0:
+            raise ValueError(
+                "all databases share the same locks: remove the database from the proxy's address, "
+                "and begin the locks' names with a prefix instead"
+            )
         self.name = settings.get("path") or f"{settings.get('host', 'localhost')}:{settings.get('port', 6379)}"
         self._factory = ConnectionPool(**settings)
         self._tls: Any = None

@@ -194,8 +194,9 @@ class Acquisition:
         options = ("WAIT", round(wait * 1000)) if wait else ()
         mode = self._request.mode
         # Only an orphan may hold a permit already, so other requests spare the proxy the search.
-        if "PERMITS" in mode and owner != self._orphan:
-            mode = (*mode, "NEW")
+        takes_over = owner == self._orphan if "PERMITS" in mode else not self._is_shared
+        if takes_over:
+            mode = (*mode, "TAKEOVER")
         words = self._request.command("LOCK", self._request.ttl_ms, "OWNER", owner, *options, *mode)
         limit = wait + TIMEOUT * (proxies.backoff(self._failures) if self._request.wait > 0 else 1)
         # Giving up on a slow proxy costs a waiter its place, and otherwise helps only if another proxy is faster.

@@ -20,7 +20,7 @@ use tokio::time;
 
 use crate::Error;
 use crate::descriptors::Placeholder;
-use crate::protocol::RequestError;
+use crate::protocol::{NO_DATABASE, RequestError};
 use crate::tls::{Tls, TlsSource};
 
 /// The maximum number of requests in flight on a connection. Further ones wait in the client, where neither their
@@ -50,6 +50,9 @@ impl Endpoint {
         let info: ConnectionInfo = url.parse().map_err(|error| invalid(&error))?;
         if !matches!(info.addr(), ConnectionAddr::Tcp(..) | ConnectionAddr::Unix(_)) {
             return Err(invalid(&"the scheme is not supported"));
+        }
+        if info.redis_settings().db() != 0 {
+            return Err(Error::Invalid(NO_DATABASE.to_owned()));
         }
 
         let tls = after_tls_scheme.map(|_| source.tls_for(&parameters(&url))).transpose()?;

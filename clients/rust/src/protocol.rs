@@ -24,4 +24,8 @@ pub use self::renewal::{Event, HeldLock};
 pub use self::rotation::{FIRST_BACKOFF, Rotation};
 pub use self::session::{BALANCER_DELAY, Session};
 pub use self::time::Moment;
-pub use self::transport::{Call, RequestError, Transport};
+pub use self::transport::{Call, RequestError, Transport, limit_in};
+
+/// The error for a proxy's address that has a database.
+pub const NO_DATABASE: &str = "all databases share the same locks: remove the database from the proxy's address, and \
+                               begin the locks' names with a prefix instead";

@@ -10,8 +10,7 @@ pub enum LockKind {
     Exclusive,
     /// The lock has one holder at a time, which also gets a fencing token.
     Fenced,
-    /// The lock has any number of shared holders at a time, and no exclusive one. `OWNER` is only a label here: a
-    /// second request with the same name does not replace the first.
+    /// The lock has any number of shared holders at a time, and no exclusive one. It is never taken over.
     Shared,
     /// The request is for one permit of a semaphore that has this many permits.
     Semaphore(Permits),

@@ -86,7 +86,7 @@ impl fmt::Debug for Resource {
     }
 }
 
-/// The identity of a lock's requester: an `OWNER` name (1 to 200 bytes), which makes retries safe, or the value that a
+/// The identity of a lock's requester: an `OWNER` name (1 to 200 bytes), or the value that a
 /// client supplied for an adopted lock.
 ///
 /// Clients reuse one value for many attempts, so a value cannot serve as the token. As with a name, the stored record
@@ -131,16 +131,15 @@ impl Owner {
         &self.name
     }
 
-    /// Returns whether this owner may take over a lock that it already holds: true for an `OWNER` name, false for the
-    /// value of an adopted lock.
-    pub fn takes_over(&self) -> bool {
-        self.kind != OwnerKind::Value
+    /// Returns whether this is an `OWNER` name, and not the value of an adopted lock.
+    pub fn is_name(&self) -> bool {
+        self.kind == OwnerKind::Name
     }
 
     /// Returns whether `value` is a token that was issued to this `OWNER`: exactly its name, a colon and the hex
     /// digits. Always false if the owner is the value of an adopted lock.
     pub fn signed(&self, value: &[u8]) -> bool {
-        self.takes_over() && split_signed(value, is_name_digits) == Some(self.as_bytes())
+        self.is_name() && split_signed(value, is_name_digits) == Some(self.as_bytes())
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each permit is an ordinary lock whose name combines the permit's number and the lock's name. Counting holders on
 //! each primary would be unsafe: with a limit of two on each of three primaries, three clients could get two votes
-//! each.
+//! each. An [entry](super::entry) under the lock's own name keeps other kinds of holder out.
 //!
 //! Clients use the lock's name and a token that ends in the permit's number. The record on a primary uses the permit's
 //! name and the token without that suffix.
@@ -28,7 +28,7 @@ pub const PERMIT_PREFIX: &[u8] = b"redlock-proxy:permit:";
 const TURN_PREFIX: &[u8] = b"redlock-proxy:turn:";
 
 /// The number of permits of a semaphore, which is its maximum number of concurrent holders: 1 to 1,024.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Permits(NonZeroU16);
 
 /// A primary's reply to a read of a range of a semaphore's permits, each of which is stored as a lock of its own.

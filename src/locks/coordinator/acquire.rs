@@ -253,7 +253,7 @@ impl Coordinator {
         options: AttemptOptions,
     ) -> Attempt {
         let owner = request.owner.as_ref();
-        let random = self.entropy.token_bytes_for(request.resources.len(), request.is_session);
+        let random = self.entropy.token_bytes_for(request.resources.len(), request.is_session, request.semaphore);
         let token =
             if request.kind.is_shared() { Token::sign_shared(owner, random) } else { Token::sign(owner, random) };
         self.attempt_with(token, request, number, options)
@@ -437,7 +437,7 @@ impl Coordinator {
     /// read, and its lock would outlast a quarantine.
     fn exceeded_max_ttl(&self, request: &AcquireRequest) -> Option<Ttl> {
         let max_ttl = self.set.max_ttl().filter(|max_ttl| request.ttl > *max_ttl)?;
-        let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.takes_over());
+        let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.is_name());
         (!is_adopted || request.ttl > self.rules.longest_adopted_record(max_ttl)).then_some(max_ttl)
     }
 

@@ -8,7 +8,10 @@ use futures_util::future::join_all;
 
 use super::reads::IsEnough;
 use super::{ClientPresence, Coordinator, NoQuorum};
-use crate::lock::{Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, Quorum, Readers, Resource, Token};
+use crate::lock::{
+    Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, Permits, Quorum, Readers, ReadersVote, Resource,
+    Sharer, Token,
+};
 use crate::primary::Voters;
 use crate::set::refill::is_proxy_token;
 
@@ -29,6 +32,8 @@ pub struct Inspection {
     pub addresses: Vec<(NodeId, String)>,
     /// Whether it rests on primaries that may have lost locks.
     pub is_incomplete: bool,
+    /// The permits that may be held, if any primary has a semaphore's entries under the name.
+    semaphore: Option<Permits>,
 }
 
 /// A holder of a lock.
@@ -45,20 +50,15 @@ pub struct LockHolder {
 }
 
 impl Coordinator {
-    /// Reads the lock from every primary and waits for all replies, with the same timeout as an attempt. If the lock is
-    /// free, `reads_permits` has it check whether any of its permits are held.
-    pub async fn inspect(
-        self: Arc<Self>,
-        resource: Resource,
-        reads_permits: bool,
-        client: &ClientPresence,
-    ) -> Inspection {
+    /// Reads the lock from every primary and waits for all replies, with the same timeout as an attempt. For a
+    /// semaphore, it then reads the permits.
+    pub async fn inspect(self: Arc<Self>, resource: Resource, client: &ClientPresence) -> Inspection {
         let voters = self.shown_voters();
         let found = self.inspect_record(&resource, |seen, _| seen.is_complete(), voters).await;
-        if found.state != LockState::Free {
-            return found;
-        }
-        let permits = if reads_permits { self.held_permits(&resource, client, voters).await } else { Ok(Vec::new()) };
+        let permits = match found.semaphore.filter(|_| found.holders.is_empty()) {
+            Some(permits) => self.held_permits((&resource, permits), client, voters).await,
+            None => Ok(Vec::new()),
+        };
         let Ok(permits) = permits else {
             return Inspection { state: LockState::Unknown, ..found };
         };
@@ -69,16 +69,18 @@ impl Coordinator {
                 return Inspection { count: permits.len(), ..permit };
             }
         }
-        if found.is_incomplete { Inspection { state: LockState::Unknown, ..found } } else { found }
+
+        let may_be_lost = found.is_incomplete && found.state == LockState::Free;
+        if may_be_lost { Inspection { state: LockState::Unknown, ..found } } else { found }
     }
 
-    /// Returns the names of the records of those permits of `resource` that are held.
+    /// Returns the names of the records of those permits of `resource` that are held, even without an entry.
     pub async fn names_of_held_permits(
         &self,
         resource: &Resource,
         client: &ClientPresence,
     ) -> Result<Vec<Resource>, NoQuorum> {
-        let held = self.held_permits(resource, client, Voters::Sound).await?;
+        let held = self.held_permits((resource, Permits::MAX), client, Voters::Sound).await?;
         Ok(held.iter().map(|(number, _)| resource.permit(*number)).collect())
     }
 
@@ -117,11 +119,13 @@ impl Coordinator {
             let client = Token::of_record(token.clone()).ok().and_then(|token| self.client_of(resource, &token));
             LockHolder { resource: resource.clone(), token, remaining, client }
         };
+        let mut semaphore = None;
         let (mode, holders, count) = if let Some(token) = inspect.holder() {
             let mode = if resource.is_permit() { LockMode::Permit } else { LockMode::Exclusive };
             (mode, vec![holder(Bytes::copy_from_slice(token), inspect.remaining())], 1)
         } else if quorum.nodes().any(|node| is_shared(inspect.vote(node))) {
-            let readers = self.readers(resource, voters).await;
+            let readers;
+            (readers, semaphore) = self.sharers(resource, voters).await;
             let holders = readers.longest.into_iter().map(|(token, left)| holder(token, Some(left))).collect();
             (LockMode::Shared, holders, readers.count)
         } else {
@@ -131,14 +135,33 @@ impl Coordinator {
         };
         let state = if holders.is_empty() { inspect.state() } else { LockState::Held };
         let mode = (state == LockState::Held).then_some(mode);
-        Inspection { state, mode, holders, count, inspect, addresses, is_incomplete: voters != Voters::Sound }
+        Inspection {
+            state,
+            mode,
+            holders,
+            count,
+            inspect,
+            addresses,
+            is_incomplete: voters != Voters::Sound,
+            semaphore,
+        }
     }
 
-    /// Returns the holders of a shared lock.
-    async fn readers(&self, resource: &Resource, voters: Voters) -> Readers {
-        let (lists, quorum) = self.reader_lists(resource, voters).await;
+    /// Returns the holders of a shared lock, and the permits for which any member has entries.
+    async fn sharers(&self, resource: &Resource, voters: Voters) -> (Readers, Option<Permits>) {
+        let (mut lists, quorum) = self.reader_lists(resource, voters).await;
+        let mut semaphore = None;
+        for list in &mut lists {
+            if let ReadersVote::Readers(_, members) = list
+                && let Some(permits) = members.iter().filter_map(|(member, _)| Sharer::of(member).permits()).max()
+            {
+                semaphore = semaphore.max(Some(permits));
+                *list = ReadersVote::Readers(0, Vec::new());
+            }
+        }
+
         let any_member = Quorum::majority(1).filter(|_| voters == Voters::All);
-        Readers::of(&lists, any_member.unwrap_or(quorum))
+        (Readers::of(&lists, any_member.unwrap_or(quorum)), semaphore)
     }
 }
 

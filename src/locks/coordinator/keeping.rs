@@ -17,6 +17,7 @@ pub(crate) mod repair;
 mod resume;
 mod restart;
 mod strays;
+mod validities;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

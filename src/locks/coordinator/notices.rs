@@ -94,12 +94,13 @@ impl Coordinator {
     /// Returns the notice that tells other proxies of the lock's release, which is published on each primary after the
     /// delete. Returns `None` if no other proxy is next in line.
     pub(crate) fn release_notice(&self, resource: &Resource) -> Option<Arc<[u8]>> {
-        let name = self.queues.knows_waiters().then(|| Name::of_record(resource))?;
-        if !self.queues.change(|queues| queues.before_release(&name)) {
+        let name = self.queues.knows_waiters().then(|| resource.client_name())?;
+        let are_awaited = self.queues.change(|queues| Name::both(&name).map(|line| queues.before_release(&line)));
+        if !are_awaited.contains(&true) {
             return None;
         }
         self.counters.notices_sent.add(self.nodes.len() as u64);
-        Some(self.notice(NoticeKind::Released, &name.resource).encode()[..].into())
+        Some(self.notice(NoticeKind::Released, &name).encode()[..].into())
     }
 
     /// Returns the number of waiters for this lock.

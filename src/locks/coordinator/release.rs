@@ -10,8 +10,8 @@ use super::reporting::holds::Releaser;
 use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
 use crate::lock::{
-    AdoptedRecord, DeleteReason, InspectTally, InspectVote, LockMode, LockState, NodeSet, ReleaseTally, ReleaseVerdict,
-    Resource, Token,
+    AdoptedRecord, DeleteReason, InspectTally, InspectVote, LockMode, LockState, NodeSet, Permits, ReleaseTally,
+    ReleaseVerdict, Resource, Token,
 };
 use crate::primary::{NoVoteReason, SingleRound, Voters};
 
@@ -213,7 +213,7 @@ impl Coordinator {
             .find(|holder| holder.remaining.is_some() && is_target(&holder.token))
             .map(|holder| (resource.clone(), holder.token));
         if target.is_none() && found.state != LockState::Unknown {
-            let permits = match self.held_permits(&resource, client, Voters::Sound).await {
+            let permits = match self.held_permits((&resource, Permits::MAX), client, Voters::Sound).await {
                 Ok(permits) => permits,
                 Err(reason) => return Released::NoQuorum(reason),
             };

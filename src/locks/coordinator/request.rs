@@ -5,7 +5,7 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lock::{LockKind, Owner, Resource, Ttl};
+use crate::lock::{LockKind, Owner, Permits, Resource, Ttl};
 
 /// A request to acquire one or more locks.
 #[derive(Debug, Clone)]
@@ -14,9 +14,11 @@ pub struct AcquireRequest {
     pub resources: Resources,
     pub ttl: Ttl,
     pub owner: Option<Owner>,
-    /// See [`Options::is_new_owner`].
-    pub is_new_owner: bool,
+    /// See [`Options::takes_over`].
+    pub takes_over: bool,
     pub kind: LockKind,
+    /// If the key is that of one permit, the size of its semaphore.
+    pub(crate) semaphore: Option<Permits>,
     /// How long the request may wait for a lock that is held (the WAIT option). Zero means not to wait.
     pub wait: Duration,
     pub is_session: bool,
@@ -25,14 +27,13 @@ pub struct AcquireRequest {
 impl AcquireRequest {
     /// Creates a request from a command's options. `SESSION` is handled separately, by [`Grant::bind`](super::Grant::bind).
     pub fn new(resources: Resources, ttl: Ttl, options: Options) -> Self {
-        let Options { owner, is_new_owner, wait, kind, session } = options;
-        Self { resources, ttl, owner, is_new_owner, kind, wait, is_session: session.is_some() }
+        let Options { owner, takes_over, wait, kind, session } = options;
+        Self { resources, ttl, owner, takes_over, kind, semaphore: None, wait, is_session: session.is_some() }
     }
 
-    /// Returns the request's `OWNER` if the request may take over a lock that this owner already holds. Shared locks
-    /// and adopted locks are never taken over.
+    /// Returns the request's `OWNER` if the request may take over a lock that this owner already holds.
     pub(crate) fn successor(&self) -> Option<&Owner> {
-        self.owner.as_ref().filter(|owner| owner.takes_over() && !self.kind.is_shared() && !self.is_new_owner)
+        self.owner.as_ref().filter(|_| self.takes_over)
     }
 
     /// Returns the first of the keys that the request locks.
@@ -47,15 +48,7 @@ impl AcquireRequest {
 
     /// Creates a request for one lock with no options.
     pub fn plain(resource: Resource, ttl: Ttl) -> Self {
-        Self {
-            resources: Resources::One(resource),
-            ttl,
-            owner: None,
-            is_new_owner: false,
-            kind: LockKind::Exclusive,
-            wait: Duration::ZERO,
-            is_session: false,
-        }
+        Self::new(Resources::One(resource), ttl, Options::default())
     }
 }
 
@@ -85,11 +78,10 @@ impl Deref for Resources {
 /// The options of RLOCK and RMLOCK.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Options {
-    /// The name given with `OWNER`, if any. A request with the same owner as the holder takes the lock over, which
-    /// makes retries safe.
+    /// The name given with `OWNER`, if any. It names the holder, and keeps a waiter's place.
     pub owner: Option<Owner>,
-    /// Whether the client has stated with `NEW` that the owner holds no permit, which spares the search for one.
-    pub is_new_owner: bool,
+    /// Whether `TAKEOVER` lets the request replace a holder with the same owner. A shared lock is never taken over.
+    pub takes_over: bool,
     /// How long to wait for the lock. Zero means not to wait.
     pub wait: Duration,
     /// The kind of lock, from FENCE, SHARED or PERMITS.

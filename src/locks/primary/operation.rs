@@ -11,6 +11,7 @@ mod inspect;
 mod inspect_permits;
 mod inspect_readers;
 mod negotiate;
+mod permit;
 mod query;
 mod raise;
 mod read_watch;

@@ -90,7 +90,7 @@ use crate::limits::{
 };
 use crate::lock::{
     AdoptedRecord, DeleteReason, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX,
-    Resource, SafetyBounds,
+    Resource, SafetyBounds, Sharer,
 };
 use crate::primary::members::{Members, Promise, RefillKind};
 use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY, TOMBSTONE};
@@ -907,6 +907,7 @@ pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift)
     }
     match holder {
         Some((value, left_ms)) => readers.is_empty().then(|| vec![Edit::Put(value.clone(), life(left_ms))]),
+        None if !Sharer::all_agree(readers.keys().map(|token| &token[..])) => None,
         None => {
             Some(readers.into_iter().map(|(token, left_ms)| Edit::PutReader(token.clone(), life(left_ms))).collect())
         }

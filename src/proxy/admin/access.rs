@@ -2,12 +2,12 @@
 //!
 //! A viewer logs in with HTTP Basic authentication (RFC 7617), as one of the proxy's own users, and sees the locks that
 //! `RLOCKS` would list for that user. That includes a local peer, which may be a reverse proxy. If the proxy has no
-//! password, only local peers are served. The upstream's passwords do not count: the page must work while that is down.
+//! password, it serves only the local peers that protected mode gives all locks. The upstream's passwords do not count: the
+//! page must work while that is down.
 
 use std::fmt;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use redlock_net::Peer;
 
 use crate::config::{DEFAULT_USER, Users};
 use crate::router::{Patterns, ProxyPassword, Rights};
@@ -15,7 +15,7 @@ use crate::router::{Patterns, ProxyPassword, Rights};
 /// Why a request for the status page is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The proxy has no password that another machine could send.
+    /// The viewer needs a password, and the proxy has none.
     NoPasswords,
     /// The request has no `Authorization` header.
     NoCredentials,
@@ -28,7 +28,9 @@ pub(super) enum Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = match self {
-            Self::NoPasswords => "other machines need a password for the status page; set auth.password or users",
+            Self::NoPasswords => {
+                "the status page needs a password here, and the proxy has none; set auth.password or users"
+            }
             Self::NoCredentials => "the status page needs a password",
             Self::WrongCredentials => "the user or the password is wrong",
             Self::NoRight => "the status page needs the right `inspect`",
@@ -37,10 +39,15 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Returns the names of the locks that the page may show to `peer`, whose request has the header `authorization`.
-pub(super) fn visible_locks(users: &Users, peer: &Peer, authorization: Option<&[u8]>) -> Result<Patterns, Refusal> {
+/// Returns the names of the locks that the page may show to a request with the header `authorization`. A viewer
+/// `is_admitted` if protected mode would serve it.
+pub(super) fn visible_locks(
+    users: &Users,
+    is_admitted: bool,
+    authorization: Option<&[u8]>,
+) -> Result<Patterns, Refusal> {
     let has_password = users.proxy_password() != ProxyPassword::NotRequired;
-    if users.allows_anonymous() || (peer.is_local() && !has_password) {
+    if users.allows_anonymous() || (is_admitted && !has_password) {
         return Ok(Rights::all().inspect);
     }
     if !has_password {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redlock_net::resolve_ahead;
-use redlock_proxy_client::protocol::{RequestError, Rotation};
+use redlock_proxy_client::protocol::{NO_DATABASE, RequestError, Rotation};
 use tokio::time::timeout;
 
 use super::args::ProxiesArgs;
@@ -30,10 +30,11 @@ impl Proxies {
     /// Parses the addresses. The error names the invalid one.
     pub(super) fn parse(addresses: &[String]) -> Result<Self, String> {
         let endpoints = addresses.iter().map(|text| text.parse().map_err(|error| format!("{error}")));
-        Ok(Self {
-            endpoints: endpoints.collect::<Result<_, _>>()?,
-            rotation: Rotation::new(addresses.len()).ok_or("no proxy address was given")?,
-        })
+        let endpoints: Vec<Endpoint> = endpoints.collect::<Result<_, _>>()?;
+        if let Some(proxy) = endpoints.iter().find(|proxy| proxy.database != 0) {
+            return Err(format!("{}: {NO_DATABASE}", proxy.address));
+        }
+        Ok(Self { endpoints, rotation: Rotation::new(addresses.len()).ok_or("no proxy address was given")? })
     }
 
     pub(super) fn all(&self) -> &[Endpoint] {

@@ -1,4 +1,4 @@
-//! `RINSPECT key [NOPERMITS]`: show the state of a lock.
+//! `RINSPECT key`: show the state of a lock.
 //!
 //! The reply is a map:
 //!
@@ -26,15 +26,13 @@ use redlock_resp::Reply;
 use super::table::{Action, Argument, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, CommandLimits};
 
-/// `RINSPECT key [NOPERMITS]`
+/// `RINSPECT key`
 ///
 /// Queries every primary for the holder and remaining TTL of `key`. Changes nothing and reveals no token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rinspect {
     /// The lock to inspect.
     pub resource: Resource,
-    /// Whether a semaphore of that name counts. To rule one out, all of its possible permits are read.
-    pub reads_permits: bool,
 }
 
 /// The result of inspecting a lock, together with what this proxy knows about it locally.
@@ -61,7 +59,9 @@ impl Rinspect {
     /// Parses the arguments after the command name.
     pub fn parse(arguments: &[Bytes], limits: &CommandLimits) -> Result<Self, CommandError> {
         let mut arguments = ArgumentCursor::new(RINSPECT.name, arguments);
-        let command = Self { resource: arguments.resource(limits)?, reads_permits: !arguments.next_is(b"NOPERMITS") };
+        let command = Self { resource: arguments.resource(limits)? };
+        // Released packages send this word, which no longer saves anything.
+        arguments.next_is(b"NOPERMITS");
         arguments.finish()?;
         Ok(command)
     }
@@ -154,6 +154,6 @@ pub(super) static RINSPECT: Entry = Entry {
     since: "0.1.0",
     group: "redlock",
     complexity: "O(N) where N is the number of primaries, all of which are asked at once",
-    arguments: &[Argument::key("key"), Argument::pure_token("nopermits", "NOPERMITS").optional()],
+    arguments: &[Argument::key("key")],
     subcommands: &[],
 };

@@ -13,16 +13,16 @@ use redlock_resp::{Reply, encode_push};
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, Binding, CommandError, CommandLimits, Options, integer};
 
-/// `RLOCK key ttl [OWNER name] [WAIT milliseconds] [FENCE | SHARED | PERMITS count [NEW]] [SESSION [NOTIFY]]`
+/// `RLOCK key ttl [OWNER name [TAKEOVER]] [WAIT milliseconds] [FENCE | SHARED | PERMITS count] [SESSION [NOTIFY]]`
 ///
 /// Acquires the lock on `key` for `ttl` milliseconds.
 ///
-/// - OWNER makes a retry safe: an owner that already holds the lock takes it over with a new token.
+/// - OWNER names the holder, and keeps a waiter's place.
+/// - TAKEOVER makes a retry safe: an owner that already holds the lock gets it with a new token.
 /// - WAIT blocks until the lock is granted or the timeout expires.
 /// - FENCE returns a fencing token.
 /// - SHARED lets all clients that pass SHARED hold the lock concurrently.
-/// - PERMITS lets up to `count` clients hold the lock concurrently, like a semaphore. NEW states that the owner holds
-///   no permit yet.
+/// - PERMITS lets up to `count` clients hold the lock concurrently, like a semaphore.
 /// - SESSION keeps the lock alive as long as the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rlock {
@@ -73,7 +73,7 @@ impl Rlock {
     }
 }
 
-/// `RMLOCK numkeys key [key …] ttl [OWNER name] [WAIT milliseconds] [SHARED] [SESSION [NOTIFY]]`
+/// `RMLOCK numkeys key [key …] ttl [OWNER name [TAKEOVER]] [WAIT milliseconds] [SHARED] [SESSION [NOTIFY]]`
 ///
 /// Acquires all of the locks with one token, or none of them. The replies are those of [`Rlock`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,6 +114,8 @@ fn parse_options(
     while let Some(word) = arguments.option() {
         if word.eq_ignore_ascii_case(b"OWNER") && options.owner.is_none() {
             options.owner = Some(Owner::new(arguments.value()?.clone())?);
+        } else if word.eq_ignore_ascii_case(b"TAKEOVER") && !options.takes_over {
+            options.takes_over = true;
         } else if word.eq_ignore_ascii_case(b"WAIT") && !waits {
             waits = true;
             options.wait = arguments.wait(limits)?;
@@ -124,13 +126,18 @@ fn parse_options(
         } else if is_single && word.eq_ignore_ascii_case(b"PERMITS") && permits.is_none() {
             let count = integer(arguments.value()?).ok_or(CommandError::Integer)?;
             permits = Some(Permits::new(count).ok_or(CommandError::Permits)?);
-            options.is_new_owner = arguments.next_is(b"NEW");
+            // Released packages send this word, which asks for what is now the default.
+            arguments.next_is(b"NEW");
         } else if word.eq_ignore_ascii_case(b"SESSION") && options.session.is_none() {
             arguments.check_session_ttl(ttl, limits)?;
             options.session = Some(Binding { notify: arguments.next_is(b"NOTIFY") });
         } else {
             return Err(CommandError::Syntax);
         }
+    }
+
+    if options.takes_over && (options.owner.is_none() || shared) {
+        return Err(CommandError::TakeOver);
     }
     options.kind = match (fence, shared, permits) {
         (false, false, None) => LockKind::Exclusive,
@@ -161,6 +168,7 @@ pub(super) static RLOCK: Entry = Entry {
         Argument::key("key"),
         Argument::new("milliseconds", ArgumentKind::Integer),
         OWNER,
+        TAKEOVER,
         WAIT,
         FENCE,
         SHARED,
@@ -188,6 +196,7 @@ pub(super) static RMLOCK: Entry = Entry {
         Argument::key("key").multiple(),
         Argument::new("milliseconds", ArgumentKind::Integer),
         OWNER,
+        TAKEOVER,
         WAIT,
         SHARED,
         SESSION,
@@ -197,14 +206,11 @@ pub(super) static RMLOCK: Entry = Entry {
 
 /// The description of the `OWNER` option for `COMMAND DOCS`. The following constants describe the other options.
 const OWNER: Argument = Argument::new("name", ArgumentKind::String).token("OWNER").optional();
+const TAKEOVER: Argument = Argument::pure_token("takeover", "TAKEOVER").optional();
 const WAIT: Argument = Argument::new("milliseconds", ArgumentKind::Integer).token("WAIT").optional();
 const FENCE: Argument = Argument::pure_token("fence", "FENCE").optional();
 const SHARED: Argument = Argument::pure_token("shared", "SHARED").optional();
-const PERMITS: Argument = Argument::block(
-    "permits",
-    &[Argument::new("count", ArgumentKind::Integer).token("PERMITS"), Argument::pure_token("new", "NEW").optional()],
-)
-.optional();
+const PERMITS: Argument = Argument::new("count", ArgumentKind::Integer).token("PERMITS").optional();
 pub(super) const SESSION: Argument = Argument::block(
     "session",
     &[Argument::pure_token("bind", "SESSION"), Argument::pure_token("notify", "NOTIFY").optional()],

@@ -371,7 +371,7 @@ keys! {
         "A file whose first line is the second password.";
     AUTH_ALLOW_ANONYMOUS: Boolean = "auth.allow_anonymous", "", Boolean(false),
         "Shows the status page to every machine. If the proxy has no password, it also serves every client, with the \
-         credentials in `upstream`.";
+         credentials in `upstream` and `primaries`.";
     SESSION_MAX_LIFETIME_MS: Integer = "session.max_lifetime_ms", "milliseconds",
         Integer::or_off(limits::SESSION_MAX_LIFETIME_MS, limits::SESSION_MAX_LIFETIME_MS_DEFAULT),
         "Maximum time for which a SESSION lock is renewed.";

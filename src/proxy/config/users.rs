@@ -30,7 +30,7 @@ pub struct User {
     pub name: Arc<str>,
     /// The accepted passwords. Empty only for a `default` user that needs no authentication.
     pub passwords: Vec<Secret>,
-    /// What the user may do with locks.
+    /// What the user may do.
     pub rights: Rights,
 }
 
@@ -105,7 +105,7 @@ impl Users {
 
 /// Constant-time comparison. The running time depends only on the client's input, so it reveals neither where the two
 /// differ nor the password's length.
-fn constant_time_eq(given: &[u8], password: &[u8]) -> bool {
+pub(crate) fn constant_time_eq(given: &[u8], password: &[u8]) -> bool {
     let mut difference = u8::from(given.len() != password.len());
     for (given, right) in given.iter().zip(password.iter().cycle()) {
         difference |= black_box(given ^ right);
@@ -123,6 +123,7 @@ struct UserFields {
     lock: Vec<String>,
     inspect: Vec<String>,
     break_: Vec<String>,
+    relay: bool,
     admin: bool,
 }
 
@@ -199,10 +200,12 @@ impl Values {
                 "lock" => fields.lock = patterns(raw)?,
                 "inspect" => fields.inspect = patterns(raw)?,
                 "break" => fields.break_ = patterns(raw)?,
+                "relay" => fields.relay = boolean(raw, "true or false")?,
                 "admin" => fields.admin = boolean(raw, "true or false")?,
                 _ => {
                     return Err("is not a field of a user; expected: `name`, `password`, `password_file`, \
-                                `second_password`, `second_password_file`, `nopass`, `lock`, `inspect`, `break`, `admin`"
+                                `second_password`, `second_password_file`, `nopass`, `lock`, `inspect`, `break`, `relay`, \
+                                `admin`"
                         .to_owned());
                 }
             }
@@ -229,7 +232,7 @@ impl Values {
             Some(name) => {
                 let [lock, inspect, break_] =
                     [&fields.lock, &fields.inspect, &fields.break_].map(|patterns| patterns.iter().collect());
-                let rights = Rights { lock, inspect, break_, admin: fields.admin };
+                let rights = Rights { lock, inspect, break_, relay: fields.relay, admin: fields.admin };
                 return Some(User { name: name.into(), passwords: first.into_iter().chain(second).collect(), rights });
             }
         };
@@ -262,6 +265,7 @@ impl UserFields {
             let patterns: Vec<String> = patterns.iter().map(|pattern| quote(pattern)).collect();
             lines.push(format!("  {field}: [{}]", patterns.join(", ")));
         }
+        lines.push(format!("  relay: {}", self.relay));
         lines.push(format!("  admin: {}", self.admin));
         lines
     }

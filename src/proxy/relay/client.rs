@@ -18,6 +18,7 @@
 //! `requests` feeds requests to the gate, and `barrier` admits local commands. `lines` moves the client between lines,
 //! `replies` inspects the replies, `mode` tracks the connection's state, and `close` shuts the connection down. `intercept`
 //! lets a feature take requests over. `deferred` sends the requests of lock commands, which reach it over a `link`.
+//! `login` and `permissions` decide what a client's user may do.
 
 mod barrier;
 mod close;
@@ -25,7 +26,9 @@ mod deferred;
 mod intercept;
 mod lines;
 mod link;
+mod login;
 pub(crate) mod mode;
+mod permissions;
 mod replies;
 mod requests;
 
@@ -53,6 +56,7 @@ use self::lines::WaitMark;
 use self::link::LinkEnd;
 pub(crate) use self::link::UpstreamLink;
 use self::mode::{ClientState, ConnectionState, Mode};
+use self::permissions::Permissions;
 pub(crate) use self::replies::Received;
 use self::replies::ReplyBuffer;
 pub(crate) use self::requests::RelayStep;
@@ -184,6 +188,8 @@ pub(crate) struct UpstreamRelay {
     selected_before: Option<u32>,
     last_request: LastRequest,
     upstream_auth: UpstreamAuth,
+    /// `None` until the first probe.
+    permissions: Option<Box<Permissions>>,
     /// The requests that the proxy has sent to the upstream on its own behalf, such as keep-alives, and whose replies
     /// are outstanding, in order.
     background_requests: VecDeque<BackgroundRequest>,
@@ -244,6 +250,7 @@ impl UpstreamRelay {
             has_sent_work: false,
             last_request: LastRequest::Handshake,
             upstream_auth: UpstreamAuth::default(),
+            permissions: None,
             background_requests: VecDeque::new(),
             client_id: ClientId::Unknown,
             has_requested_mode: false,
@@ -385,12 +392,12 @@ impl UpstreamRelay {
 
     /// Returns whether the proxy has a password for the upstream that this client may not use.
     fn withholds_password(&self, connection: &Connection) -> bool {
-        self.upstreams.secrets().has_password && !connection.is_trusted()
+        self.upstreams.has_password() && !connection.is_trusted()
     }
 
     /// Returns whether the proxy logs in to the upstream for this client.
     fn logs_in(&self, connection: &Connection) -> bool {
-        self.upstreams.secrets().has_password && connection.is_trusted()
+        self.upstreams.has_password() && connection.is_trusted()
     }
 
     /// Returns whether this client may take locks without the upstream's confirmation that it is authenticated.

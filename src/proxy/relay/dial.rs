@@ -15,6 +15,15 @@ use crate::command::printable;
 use crate::config::{Address, DEFAULT_USER, Endpoint, Tcp};
 use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
 
+/// Changes nothing, and succeeds only for a user that may write any key: no narrower pattern matches this one by chance.
+pub(crate) const ANY_KEY_PROBE: [&[u8]; 4] = [b"SET", b"\x7f6b1d0e4f redlock probe 93c7a25\x7f", b"", b"XX"];
+
+/// A field that only Dragonfly's reply to `HELLO` has.
+pub(crate) const DRAGONFLY_FIELD: &[u8] = b"dragonfly_version";
+
+const UNCHECKED_SOCKET: &str = "Dragonfly checks no login on a Unix socket. Use its TCP port, or set auth.password and \
+    no login in `upstream`";
+
 /// Client settings that the handshake replays on a new connection. The client made them on an earlier connection, or
 /// while the upstream was unreachable.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -68,6 +77,15 @@ impl Credentials {
     /// Returns whether they name a user other than `default`, which may accept any password.
     pub fn has_named_user(&self) -> bool {
         matches!(self.0.as_slice(), [user, _] if user != DEFAULT_USER.as_bytes())
+    }
+
+    /// Returns the user and the password.
+    pub fn login(&self) -> Option<(&[u8], &[u8])> {
+        match self.0.as_slice() {
+            [password] => Some((DEFAULT_USER.as_bytes(), password)),
+            [user, password] => Some((user, password)),
+            _ => None,
+        }
     }
 }
 
@@ -346,6 +364,22 @@ pub(crate) async fn set_up(
     let has_answered = options.probe || !script.is_empty();
     let is_authenticated = options.probe && shows_authentication(&mut server, endpoint, options).await?;
     Ok(Dialled { server, is_authenticated, has_answered })
+}
+
+/// Fails if `server` would ignore its passwords and its ACL on this connection.
+pub(crate) async fn require_checks(server: &mut Conversation, endpoint: &Endpoint) -> Result<(), OpenError> {
+    if !matches!(endpoint.address, Address::Unix(_)) {
+        return Ok(());
+    }
+
+    let hello = query_internal(server, &[b"HELLO"]).await;
+    let is_mark = |field: &Answer| matches!(field, Answer::Bulk(name) if name == DRAGONFLY_FIELD);
+    match hello.map_err(|error| OpenError::system(&endpoint.address, &error))? {
+        Answer::Array(fields) if fields.iter().any(is_mark) => {
+            Err(OpenError::new(&endpoint.address, OpenReason::Other(UNCHECKED_SOCKET.to_owned())))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Probes whether a connection that was set up with `options` is authenticated, or needs no password.

@@ -219,6 +219,7 @@ impl Upstreams {
         let check = async {
             self.reject_own(server).await?;
             let mut conversation = self.reach(server).await?;
+            self.require_checks(&mut conversation, server).await?;
             let has_untrusted_clients = self.has_untrusted_clients.load(Ordering::Relaxed);
             let mut anonymous = AuthRequirement::Unknown;
             if server.password.is_some() && has_untrusted_clients {
@@ -227,7 +228,12 @@ impl Upstreams {
 
             // The login also fails if the server has lost its password, which protected mode must learn.
             let login = dial::set_up(conversation, server, None, &ConnectOptions::default()).await;
+            let login = login.inspect_err(|error| self.known_login.note_failure(error));
             let mut conversation = login.map_err(|error| error.with_anonymous(anonymous))?.server;
+            if has_untrusted_clients {
+                self.known_login.note_accepted(server, &mut conversation).await?;
+            }
+
             let auth = if server.password.is_none() && has_untrusted_clients {
                 dial::anonymous_requirement(&mut conversation, server).await?
             } else {

@@ -1,14 +1,14 @@
 //! Access control: what a user may do with which locks.
 //!
 //! The check is a pure function of a user's rights and a parsed command. It runs for every lock command, so it
-//! allocates only to build a refusal. Commands that are relayed to the upstream are not checked.
+//! allocates only to build a refusal. The relay checks the right `relay` itself.
 
 use redlock_adopt::{LockCode, shown};
 use redlock_core::lock::Resource;
 
 use crate::command::{CommandError, LockCommand, MembersChange, glob};
 
-/// Ends the name of the lock with which the jobs inside one `run` take turns.
+/// Follows a lock's name in that of the lock with which the jobs inside its `run` take turns.
 pub(crate) const TURN_SUFFIX: &str = "#nested";
 /// Ends the name of the second lock that the Java package takes for a `ShedLock` task.
 const RUNNING_SUFFIX: &str = "#running";
@@ -22,6 +22,8 @@ pub struct Rights {
     pub inspect: Patterns,
     /// The locks that the user may end with `RBREAK`.
     pub break_: Patterns,
+    /// Whether the user's other commands go to the upstream, where they have all rights of the proxy's login.
+    pub relay: bool,
     /// Whether the user may change the set of primaries, with `RPRIMARIES APPLY` and `RPRIMARIES BEGIN`.
     pub admin: bool,
 }
@@ -39,7 +41,7 @@ impl Rights {
     /// Returns the rights of a user who may do everything.
     pub fn all() -> Self {
         let every_key = || ["*"].into_iter().collect();
-        Self { lock: every_key(), inspect: every_key(), break_: every_key(), admin: true }
+        Self { lock: every_key(), inspect: every_key(), break_: every_key(), relay: true, admin: true }
     }
 
     /// Checks that these rights allow `command`. A command on several locks needs the right on all of them.
@@ -98,15 +100,8 @@ pub struct Patterns(glob::PatternSet);
 
 impl Patterns {
     /// Returns whether the lock name `name` matches any of the patterns. A lock's auxiliary locks belong to it.
-    pub fn matches(&self, mut name: &[u8]) -> bool {
-        loop {
-            if self.0.matches(name) {
-                return true;
-            }
-            let mut suffixes = [TURN_SUFFIX, RUNNING_SUFFIX].into_iter();
-            let Some(main) = suffixes.find_map(|suffix| name.strip_suffix(suffix.as_bytes())) else { return false };
-            name = main;
-        }
+    pub fn matches(&self, name: &[u8]) -> bool {
+        self.0.matches(name) || main_lock(name).is_some_and(|main| self.0.matches(main))
     }
 
     /// Returns whether there are no patterns, so that no name matches.
@@ -117,6 +112,12 @@ impl Patterns {
     pub(crate) fn require<'a>(&self, right: &'static str, resource: &'a Resource) -> Result<(), Denied<'a>> {
         if self.matches(resource.as_bytes()) { Ok(()) } else { Err(Denied::Key(right, resource)) }
     }
+}
+
+/// Returns the lock to which the auxiliary lock `name` belongs, or `None` if it is no auxiliary lock.
+pub(crate) fn main_lock(name: &[u8]) -> Option<&[u8]> {
+    let turn_at = memchr::memmem::find(name, TURN_SUFFIX.as_bytes());
+    turn_at.map(|at| &name[..at]).or_else(|| name.strip_suffix(RUNNING_SUFFIX.as_bytes()))
 }
 
 impl<T: AsRef<[u8]>> FromIterator<T> for Patterns {

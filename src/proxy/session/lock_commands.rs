@@ -486,7 +486,7 @@ fn unreserved(error: ReserveError) -> Settled<LockReply> {
     Settled::Reply(match error {
         ReserveError::Limit => Reply::Error("ERR max number of session locks reached".into()),
         ReserveError::ShuttingDown => shutting_down(),
-        ReserveError::ReleaseOnClose => Reply::Error("ERR a lock cannot be resumed while session.release_on_close is set: take it again with RLOCK and its OWNER".into()),
+        ReserveError::ReleaseOnClose => Reply::Error("ERR a lock cannot be resumed while session.release_on_close is set: take it again with RLOCK, its OWNER and TAKEOVER".into()),
         ReserveError::Busy(reason) => no_quorum_reply(reason),
     })
 }

@@ -33,7 +33,7 @@ const UNFINISHED_SEARCH: &str =
 
 /// Runs RINSPECT.
 pub(super) async fn inspect(
-    Rinspect { resource, reads_permits }: Rinspect,
+    Rinspect { resource }: Rinspect,
     link: Option<&UpstreamLink>,
     service: &Service,
     presence: &Arc<ClientPresence>,
@@ -48,7 +48,7 @@ pub(super) async fn inspect(
 
     let waiters = coordinator.waiters(&resource);
     let all_waiters = coordinator.all_waiters(&resource);
-    let found = Arc::clone(coordinator).inspect(resource, reads_permits, presence).await;
+    let found = Arc::clone(coordinator).inspect(resource, presence).await;
 
     let primaries = found.addresses.iter().map(|(node, address)| (*node, address.as_str()));
     let holder = found.holders.first();

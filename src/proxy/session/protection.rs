@@ -1,8 +1,10 @@
 //! Protected mode: which clients a proxy without a password of its own serves.
 //!
-//! Such a proxy must open nothing that its upstream protects. The upstream sees only the proxy's address and
-//! certificate, so it cannot refuse another machine, and it never sees the clients of a `locks_only` address. The proxy
-//! refuses those itself, unless `auth.allow_anonymous` is set.
+//! **An anonymous client gets nothing that the proxy reaches with a credential**: a password, a certificate or a Unix
+//! socket. A loopback address counts too, so another machine gets nothing. `auth.allow_anonymous` lifts the rule.
+//!
+//! A client is not anonymous if it has a certificate, or comes through a Unix socket that is closed to other users. Nor is
+//! it if the upstream checks its password, which it cannot do for a `locks_only` address or the status page.
 //!
 //! The upstream's password can be added or removed at any time, so a client whose admission depends on it waits for a
 //! probe that began after it connected. The last answer counts only if that probe fails.
@@ -15,11 +17,14 @@
 //! `default` may run neither `ECHO` nor `GET`, clients need another user to take locks, and a `locks_only` address
 //! refuses them. On Dragonfly, a `GET` that is restricted to some keys counts as missing.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
 use redlock_net::Peer;
 use redlock_resp::Reply;
 
 use super::Service;
-use crate::config::{Listen, UpstreamDown};
+use crate::config::{Address, Listen, UpstreamDown};
 use crate::local::Connection;
 use crate::relay::{AuthRequirement, Upstreams};
 
@@ -29,8 +34,8 @@ const REMOTE: &str = "DENIED redlock-proxy is running in protected mode: without
 const LOCKS_ONLY: &str = "DENIED the upstream requires a password, which a locks_only address cannot check. Set \
     auth.password, or auth.allow_anonymous";
 
-const CERTIFICATE: &str = "DENIED the proxy has a client certificate for the upstream, which it does not use for \
-    anonymous clients. Set auth.password, or auth.allow_anonymous";
+const LENDING: &str = "DENIED the proxy reaches its servers with a password, a certificate or a Unix socket, which it does \
+    not lend to anonymous clients. Set auth.password, or auth.allow_anonymous";
 
 /// The packages and `run` retry after this error code.
 const UNVERIFIED: &str = "UPSTREAMDOWN the upstream has not answered yet, so it is unknown whether this client needs a \
@@ -40,8 +45,8 @@ const UNVERIFIED: &str = "UPSTREAMDOWN the upstream has not answered yet, so it 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
     is_local: bool,
-    /// Whether the listener has verified the client's certificate.
-    has_certificate: bool,
+    /// Whether the client has a verified certificate, or the access to a private Unix socket.
+    has_credential: bool,
     is_locks_only: bool,
 }
 
@@ -57,12 +62,11 @@ enum Verdict {
 
 impl Origin {
     pub(super) fn of(peer: &Peer, listener: &Listen) -> Self {
-        Self {
-            is_local: peer.is_local(),
-            // A Unix socket skips the TLS handshake.
-            has_certificate: listener.requires_certificate() && matches!(peer, Peer::Tcp(_)),
-            is_locks_only: listener.locks_only,
-        }
+        let has_credential = match &listener.address {
+            Address::Unix(path) => is_private(path),
+            Address::Tcp { .. } => listener.requires_certificate(),
+        };
+        Self { is_local: peer.is_local(), has_credential, is_locks_only: listener.locks_only }
     }
 
     /// Returns the upstream, if it must be probed before this client is served.
@@ -73,19 +77,18 @@ impl Origin {
         let needs_probe = if self.is_locks_only {
             is_unknown
         } else {
-            !self.needs_no_password(Some(upstreams)) || (is_unknown && upstreams.secrets().has_password)
+            !self.needs_no_password(service) || (is_unknown && upstreams.has_password())
         };
         needs_probe.then_some(upstreams)
     }
 
     /// Returns whether the client may be served if no password protects the upstream.
-    fn needs_no_password(self, upstreams: Option<&Upstreams>) -> bool {
-        let lends_certificate = upstreams.is_some_and(|upstreams| upstreams.secrets().has_certificate);
-        self.has_certificate || (self.is_local && !lends_certificate)
+    fn needs_no_password(self, service: &Service) -> bool {
+        self.has_credential || (self.is_local && !service.lends_credentials)
     }
 
-    fn verdict(self, upstreams: Option<&Upstreams>) -> Verdict {
-        let auth = upstreams.map_or(AuthRequirement::NoPassword, Upstreams::auth_requirement);
+    fn verdict(self, service: &Service) -> Verdict {
+        let auth = service.protecting_upstream().map_or(AuthRequirement::NoPassword, Upstreams::auth_requirement);
         if self.is_locks_only && auth.needs_password() {
             return Verdict::Refuse(LOCKS_ONLY);
         }
@@ -96,14 +99,28 @@ impl Origin {
         }
 
         let is_unknown = auth == AuthRequirement::Unknown;
-        match self.needs_no_password(upstreams) {
+        match self.needs_no_password(service) {
             true if is_unknown && self.is_locks_only => Verdict::Refuse(UNVERIFIED),
             true => Verdict::Admit,
             false if is_unknown && !self.is_locks_only => Verdict::Unavailable,
-            false if self.is_local => Verdict::Refuse(CERTIFICATE),
+            false if self.is_local => Verdict::Refuse(LENDING),
             false => Verdict::Refuse(REMOTE),
         }
     }
+}
+
+fn is_private(socket: &Path) -> bool {
+    const WRITABLE_BY_OTHERS: u32 = 0o002;
+    socket.metadata().is_ok_and(|file| file.mode() & WRITABLE_BY_OTHERS == 0)
+}
+
+/// Returns whether an anonymous client on this machine may use locks without the upstream's check.
+pub(crate) async fn admits_anonymous_viewer(service: &Service) -> bool {
+    let origin = Origin { is_local: true, has_credential: false, is_locks_only: true };
+    if let Some(upstreams) = origin.upstream_to_probe(service) {
+        upstreams.refresh_auth_requirement().await;
+    }
+    origin.verdict(service) == Verdict::Admit
 }
 
 /// Admits a client, or returns the error, if any, to send before it is disconnected.
@@ -113,7 +130,7 @@ pub(super) fn screen(origin: Origin, connection: &Connection, service: &Service)
     }
 
     let upstreams = service.protecting_upstream();
-    let verdict = origin.verdict(upstreams);
+    let verdict = origin.verdict(service);
     let error = match verdict {
         Verdict::Admit => return Ok(()),
         Verdict::Unavailable => UNVERIFIED,

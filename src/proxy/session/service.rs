@@ -63,6 +63,8 @@ pub struct Service {
     pub(super) listing: Arc<Semaphore>,
     /// Whether the configuration allows `RBREAK`, the operator command that ends another client's lock.
     pub(super) rbreak: bool,
+    /// See [`Config::lends_credentials`].
+    pub(super) lends_credentials: bool,
     pub(super) log_once: Arc<LogOnce>,
     pub(crate) adoption: Arc<Adoption>,
     pub(crate) objections: Arc<Objections>,
@@ -138,6 +140,7 @@ impl Service {
             unanswered: Arc::default(),
             listing: Arc::new(Semaphore::new(1)),
             rbreak: config.rbreak,
+            lends_credentials: config.lends_credentials(),
             log_once: Arc::default(),
             users: watch::Sender::new(Arc::new(config.all_users())),
             server_info,
@@ -191,7 +194,7 @@ impl Service {
         let upstreams = self.upstreams.as_deref()?;
         let users = self.users.borrow();
         let checks_passwords = users.proxy_password() == ProxyPassword::Required;
-        let logs_clients_in = users.are_trusted() && upstreams.secrets().has_password;
+        let logs_clients_in = (users.are_trusted() && upstreams.has_password()) || upstreams.known_login().exists();
         let is_open = upstreams.auth_requirement() == AuthRequirement::NoPassword;
         let serves_locks_only = self.counts_locks_only && (users.are_trusted() || is_open);
         (!checks_passwords && !logs_clients_in && !serves_locks_only).then_some(upstreams)
@@ -211,6 +214,7 @@ impl Service {
             command_limits: self.command_limits.reconfigured(config),
             adoption: self.adoption.with_limits(config.limits),
             rbreak: config.rbreak,
+            lends_credentials: config.lends_credentials(),
             server_info: ServerInfo { max_clients, ..self.server_info.clone() },
             ..self.clone()
         })

@@ -382,7 +382,7 @@ async fn one_client_that_floods_does_not_hold_up_the_others() {
 
 #[tokio::test]
 async fn a_delayed_take_over_of_ones_own_lock_is_no_loss() {
-    const TAKE: &str = "RLOCK a 60000 SESSION NOTIFY OWNER me\r\n";
+    const TAKE: &str = "RLOCK a 60000 SESSION NOTIFY OWNER me TAKEOVER\r\n";
     let proxy = Proxy::start(|_| {}).await;
     let counters = &proxy.service.counters;
     let mut client = proxy.connect().await;

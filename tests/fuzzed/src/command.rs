@@ -10,8 +10,8 @@ use redlock_proxy::command::table::{
     Action, Keys, {self},
 };
 use redlock_proxy::command::{
-    CommandError, CommandLimits, LockCommand, Options, Rbreak, Rextend, Rinspect, Rlock, Rlocks, Rmextend, Rmlock,
-    Rmunlock, Runlock,
+    CommandError, CommandLimits, LockCommand, Options, Rbreak, Rextend, Rlock, Rlocks, Rmextend, Rmlock, Rmunlock,
+    Runlock,
 };
 use redlock_proxy::limits::{KEYS_PER_COMMAND, OWNER_BYTES, SESSION_TTL_MS};
 use redlock_proxy::router::{Destination, ProxyPassword, Route, SessionMode, destination, needs_another_word, route};
@@ -177,12 +177,13 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
             let pattern = Bytes::copy_from_slice(change.pattern.as_bytes());
             words.extend(["ADOPTION".into(), pattern, format!("{:?}", change.action).into()]);
         }
-        LockCommand::Rinspect(Rinspect { reads_permits, .. }) => {
-            words.extend((!reads_permits).then(|| "NOPERMITS".into()));
-        }
         LockCommand::CheckPrimaries => words.push("CHECK".into()),
         LockCommand::ApplyPrimaries(_) => words.push("APPLY".into()),
-        LockCommand::Runlock(_) | LockCommand::Rmunlock(_) | LockCommand::Rprimaries | LockCommand::Adopted(_) => {}
+        LockCommand::Runlock(_)
+        | LockCommand::Rmunlock(_)
+        | LockCommand::Rinspect(_)
+        | LockCommand::Rprimaries
+        | LockCommand::Adopted(_) => {}
     }
     // Deliberately not in the documented order.
     if let Some(binding) = command.binding() {
@@ -206,6 +207,7 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
     }
     if let Some(owner) = &options.owner {
         words.extend(["OWNER".into(), Bytes::copy_from_slice(owner.as_bytes())]);
+        words.extend(options.takes_over.then(|| "TAKEOVER".into()));
     }
     words
 }

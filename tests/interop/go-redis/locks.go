@@ -104,7 +104,7 @@ func (p *pass) pipelines() {
 	expect("INCR between locks", must(p.Get(ctx, p.prefix+"step").Int()), 7+8)
 }
 
-// go-redis sends a command once more when its connection broke: OWNER makes that safe for a lock.
+// go-redis sends a command once more when its connection broke: TAKEOVER makes that safe for a lock.
 func (p *pass) outage() {
 	upstream := must(net.Dial("tcp", "127.0.0.1:"+os.Getenv("SWITCH_PORT")))
 	defer upstream.Close()
@@ -116,7 +116,7 @@ func (p *pass) outage() {
 	client := p.open("OUTAGE_PORT", func(o *redis.Options) { o.ClientName = "worker" })
 	defer client.Close()
 	key := p.prefix + "job"
-	lockAndRelease := func() { release(client, key, lock(client, key, "OWNER", "worker-7")) }
+	lockAndRelease := func() { release(client, key, lock(client, key, "OWNER", "worker-7", "TAKEOVER")) }
 
 	lockAndRelease()
 	for range 2 {

@@ -17,7 +17,7 @@ typedef struct {
 
 /// The end of an error in the arguments of RLOCK.
 #define USAGE \
-  "; usage: RLOCK key milliseconds [OWNER name] [WAIT milliseconds] [FENCE] [SHARED] [PERMITS count [NEW]] [SESSION [NOTIFY]]"
+  "; usage: RLOCK key milliseconds [OWNER name] [TAKEOVER] [WAIT milliseconds] [FENCE] [SHARED] [PERMITS count] [SESSION [NOTIFY]]"
 
 Text format(const char *format, ...) __attribute__((format(printf, 1, 2)));
 Text key(const char *name);

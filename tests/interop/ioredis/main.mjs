@@ -128,7 +128,7 @@ async function check(label, Redis, Command, options, { protocol, noauth }) {
   // The offline queue again: a command that is sent just after a disconnect runs on the next connection.
   const late = once(redis, 'close').then(() => {
     assert.equal(redis.status, 'reconnecting');
-    return redis.call('RLOCK', key('late'), ttl, 'OWNER', 'me');
+    return redis.call('RLOCK', key('late'), ttl, 'OWNER', 'me', 'TAKEOVER');
   });
   assert.equal(await other.client('KILL', 'ID', await redis.client('ID')), 1);
   assert.equal(await unlock(redis, 'late', granted(await late, 'me')), 1);

@@ -63,12 +63,12 @@ impl Actor {
     /// Renews a young lock or takes it over, which a long ttl would give no occasion for.
     async fn use_early(&mut self, held: &mut Held) {
         sleep(self.random.between(0, 500)).await;
-        let Client { renewal, owner, kind, .. } = self.client;
+        let renewal = self.client.renewal;
         let Some(proxy) = self.proxy().filter(|_| held.session.is_none()) else { return };
 
         if renewal != Renewal::Never {
             self.extend(held, &proxy, renewal, held.ttl).await;
-        } else if owner.is_some() && kind != Kind::Shared {
+        } else if self.client.takes_over() {
             match self.take().await {
                 Some(successor) => *held = successor,
                 // The take-over may have had its effect.
@@ -156,7 +156,7 @@ impl Actor {
 
     async fn act_up(&mut self, held: &mut Held) {
         with(|world| world.renewing(held.grant, None));
-        let takes_over = self.client.owner.is_some() && self.client.kind != Kind::Shared;
+        let takes_over = self.client.takes_over();
         for action in 0..4 {
             sleep(self.random.between(0, 20)).await;
             let Some(proxy) = self.any_proxy().filter(|_| self.random.percent(40) && held.is_alive()) else { continue };

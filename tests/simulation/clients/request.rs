@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use redlock_locks::adopt::{Adopt, ScriptTexts};
 use redlock_locks::adopted::{Served, Unserved};
-use redlock_locks::coordinator::{AcquireRequest, Acquired, Binding, ClientPresence, LockSession, Resources};
+use redlock_locks::coordinator::{AcquireRequest, Acquired, Binding, ClientPresence, LockSession, Options, Resources};
 use redlock_locks::lock::{LockKind, Owner, Permits, Resource, Token, Ttl, Validity};
 use redlock_locks::protocol;
 
@@ -68,14 +68,14 @@ impl Attempt {
         let Client { lock, more_locks, kind, owner, wait, .. } = self.client;
         let resource = |lock| Key::of(lock).resource();
         let longer = if canary == Some(Canary::WaitsASecondLonger) && wait > 0 { 1_000 } else { 0 };
-        AcquireRequest {
-            resources: match more_locks {
-                0 => Resources::One(resource(lock)),
-                _ => Resources::Several(self.client.locks().map(resource).collect()),
-            },
-            ttl: Ttl::clamped(self.ttl),
+        let resources = match more_locks {
+            0 => Resources::One(resource(lock)),
+            _ => Resources::Several(self.client.locks().map(resource).collect()),
+        };
+
+        let options = Options {
             owner: owner.map(|owner| Owner::new(format!("owner-{owner}")).expect("a short name")),
-            is_new_owner: false,
+            takes_over: self.client.takes_over() || (self.client.is_label && canary == Some(Canary::LabelTakesOver)),
             kind: match kind {
                 Kind::Plain | Kind::Adopted => LockKind::Exclusive,
                 Kind::Fenced => LockKind::Fenced,
@@ -83,8 +83,9 @@ impl Attempt {
                 Kind::Permit => LockKind::Semaphore(Permits::new(self.client.permits().into()).expect("a few")),
             },
             wait: Duration::from_millis(wait + longer),
-            is_session: self.client.renewal == Renewal::Session,
-        }
+            session: (self.client.renewal == Renewal::Session).then_some(Binding { notify: false }),
+        };
+        AcquireRequest::new(resources, Ttl::clamped(self.ttl), options)
     }
 
     async fn lock(&self) -> Result<Option<Held>, Reply> {

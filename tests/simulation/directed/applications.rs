@@ -1,9 +1,11 @@
 //! Applications with many locks, readers and permits, in which a waiter must delay only those with which it conflicts.
 
 use super::{HOLDER, ONCE, SESSION, expect};
+use crate::canaries::Canary;
 use crate::clients::{Client, Kind};
 use crate::hosts::{ABC, P0, P1, P2};
 use crate::oracles::Reply;
+use crate::oracles::{Oracle, Request};
 use crate::schedule::Event::{Call, DenyNotices, Run, Stop};
 use crate::schedule::{EVER, Event, How, Ms, Schedule};
 use crate::world::World;
@@ -91,11 +93,27 @@ fn a_waiter_leaves_spare_permits_to_others() {
 }
 
 #[test]
-fn a_lock_and_the_semaphore_of_its_name_have_their_own_lines() {
-    for (proxy, wait) in [(0, 0), (1, 0), (0, 500), (1, 500)] {
-        let permit = Client { kind: Kind::Permit, proxy, wait, ..ONCE };
-        let events = [(0, Run(HOLDER)), (START, Run(WAITER)), (2_000, Run(permit))];
-        expect(&sites(3_000, events), |world| is_granted_by(world, 2, 2_000 + 3 * ROUND_TRIP));
+fn a_name_has_one_kind_of_holder() {
+    let kinds = [(Kind::Plain, 0), (Kind::Shared, 0), (Kind::Permit, 0), (Kind::Permit, 1)];
+    let clients = kinds.map(|(kind, more_permits)| Client { kind, more_permits, ..ONCE });
+    let pairs = clients.iter().flat_map(|first| clients.map(|second| (*first, second)));
+
+    for (first, second) in pairs.filter(|(first, second)| first.disagrees_with(second)) {
+        let holder = (0, Run(Client { hold: (2_000, 2_000), ..first }));
+        let rivals = [0, 5_000].map(|wait| (500 + wait / 10, Run(Client { wait, proxy: 1, ..second })));
+        let schedule = sites(4_000, [holder]).and(rivals);
+        expect(&schedule, |world| world.granted_at(1).is_none() && is_granted_by(world, 2, 2_000 + 10 * ROUND_TRIP));
+        Canary::NoEntries.breaks(Oracle::Exclusion, &schedule);
+    }
+}
+
+#[test]
+fn an_owner_without_takeover_is_a_label() {
+    for kind in [Kind::Plain, Kind::Fenced] {
+        let thread = Client { kind, owner: Some(1), is_label: true, wait: 5_000, hold: (500, 500), ..ONCE };
+        let schedule = sites(4_000, [0, 1, 2].map(|proxy| (100 * proxy as u64, Run(Client { proxy, ..thread }))));
+        expect(&schedule, |world| world.requests().all(Request::is_granted));
+        Canary::LabelTakesOver.breaks(Oracle::Exclusion, &schedule);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use redlock_locks::lock::Token;
 use support::Random;
 
 use super::{ONCE, expect};
@@ -137,7 +138,7 @@ fn is_brisk(world: &World, slack: Ms) -> bool {
 fn is_thrifty(world: &World) -> bool {
     let records = world.ledger.locks.values().flat_map(Lock::all_records);
     let queued = records.filter(|it| (world.began + RELEASE..world.healed_at).contains(&it.from));
-    let attempts: BTreeSet<_> = queued.map(|record| &record.value).collect();
+    let attempts: BTreeSet<_> = queued.map(|record| Token::grant_in(&record.value)).collect();
     let probes = world.ledger.requests.iter().filter(|it| it.is_probe() && it.asked > world.began + RELEASE).count();
     let has_joint_holders = world.requests().any(|it| it.client.more_locks > 0 || it.client.kind == Kind::Shared);
     2 * attempts.len().saturating_sub(probes) <= world.held() * if has_joint_holders { 4 } else { 3 }

@@ -28,6 +28,10 @@ pub(super) fn schedule(seed: u64, is_routine: bool, random: &mut Random) -> Sche
     let failures = [first, (second_at, second)].into_iter();
     let mut events: Vec<_> =
         failures.map(|(at, it)| (at, if is_routine { Event::Alone(None, Box::new(it)) } else { it })).collect();
+    // The next holders then do not see the leftovers at all.
+    if !is_routine && random.percent(50) {
+        events.push((expiry, Event::Isolate(C, 1_800)));
+    }
     for lock in 0..LOCKS {
         events.extend(holders(lock, ttl, second_at - expiry, random));
     }

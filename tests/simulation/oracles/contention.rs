@@ -1,7 +1,7 @@
 //! "A null is true", and "waiters are served in order".
 
 use redlock_locks::limits::ATTEMPTS_DEFAULT;
-use redlock_locks::lock::Token;
+use redlock_locks::lock::{Sharer, Token};
 
 use super::promptness::SIGN;
 use super::records::Record;
@@ -23,6 +23,16 @@ impl Request {
     pub(super) fn conflicts_with(&self, other: &Self) -> bool {
         let kinds = [self.client.kind, other.client.kind];
         kinds != [Kind::Shared; 2] && (kinds[0] == Kind::Permit) == (kinds[1] == Kind::Permit)
+    }
+
+    /// Whether a record under the lock's own name keeps this request out.
+    pub(super) fn is_refused_by(&self, record: &Record) -> bool {
+        let own = match self.client.kind {
+            Kind::Shared => Sharer::Reader,
+            Kind::Permit => Sharer::Permit(Some(self.client.permits().into())),
+            _ => return true,
+        };
+        !record.value.ends_with(b".shared") || Sharer::of(&record.value) != own
     }
 
     fn overlaps(&self, from: Ms, until: Ms) -> bool {
@@ -100,7 +110,7 @@ impl World {
             (it.reply == Reply::Dropped || has_failed) && it.has_owner_of(request)
         };
         let awaits_turn = request.client.kind == Kind::Permit
-            && request.client.owner.is_some()
+            && request.client.takes_over()
             && self.ledger.requests_for(request.client.lock).any(is_dropped);
         if awaits_turn { 2 * self.processes[request.process].settings.node_timeout } else { 0 }
     }
@@ -205,7 +215,7 @@ impl World {
         let may_have_old_place = later.is_troubled && self.ledger.requests_for(later.client.lock).any(has_left_before);
         Excuse::first([
             (
-                later.client.owner.is_some()
+                later.client.takes_over()
                     && grant.keys.iter().any(|key| self.ledger.locks[key].all_records().any(is_previous)),
                 Excuse::TakeOver,
             ),
@@ -267,6 +277,10 @@ impl World {
                 self.verdict.count("true nulls");
                 continue;
             }
+            if self.met_other_kind(null) {
+                self.verdict.count("nulls for another kind");
+                continue;
+            }
             let is_lasting = |it: &Record| it.until - it.from >= LASTING || self.ledger.grant_of(&it.value).is_some();
             let is_multi = |it: &Record| is_lasting(it) || Token::keys_of(&it.value) != 1;
             let lingers = |it: &Request| {
@@ -280,6 +294,7 @@ impl World {
                     blocks(&|key| self.was_held(null, key) || self.was_blocked(null, key, is_lasting)),
                     Excuse::LastingRecords,
                 ),
+                (self.was_name_blocked(null, is_lasting), Excuse::LastingRecords),
                 (self.processes[null.process].settings.attempts < ATTEMPTS_DEFAULT, Excuse::AttemptsLimited),
                 (blocks(&|key| self.was_blocked(null, key, is_multi)), Excuse::FailingMultiLock),
                 (self.met_waiter(id, lingers), Excuse::ProxyInTrouble),
@@ -297,7 +312,23 @@ impl World {
     }
 
     fn was_held(&self, null: &Request, key: Key) -> bool {
-        self.ledger.locks.get(&key).into_iter().flat_map(|lock| &lock.grants).any(|id| {
+        self.holders_during(null, key).any(|holder| null.conflicts_with(holder))
+    }
+
+    fn met_other_kind(&self, null: &Request) -> bool {
+        let keys = self.ledger.locks.range(Key::of(null.client.lock)..Key::of(null.client.lock + 1));
+        keys.flat_map(|(key, _)| self.holders_during(null, *key))
+            .any(|holder| holder.client.disagrees_with(&null.client))
+    }
+
+    fn was_name_blocked(&self, null: &Request, counts: impl Fn(&Record) -> bool) -> bool {
+        let is_in_the_way = |it: &Record| null.is_refused_by(it) && counts(it);
+        null.client.kind == Kind::Permit && self.was_blocked(null, Key::of(null.client.lock), is_in_the_way)
+    }
+
+    /// Returns the requests whose grants had `key` at some time while `null` ran.
+    fn holders_during(&self, null: &Request, key: Key) -> impl Iterator<Item = &Request> {
+        self.ledger.locks.get(&key).into_iter().flat_map(|lock| &lock.grants).filter_map(move |id| {
             let grant = &self.ledger.grants[*id];
             let request = self.ledger.request_of(*id);
             let end =
@@ -310,7 +341,7 @@ impl World {
             } else {
                 end
             };
-            null.conflicts_with(request) && null.overlaps(grant.started, end.saturating_add(request.round_trip))
+            null.overlaps(grant.started, end.saturating_add(request.round_trip)).then_some(request)
         })
     }
 

@@ -32,6 +32,18 @@ impl World {
         self.report_exposure(earlier, excuse, what);
     }
 
+    /// A name has one kind of holder, although a permit has a key of its own.
+    pub(super) fn check_kinds(&mut self, id: usize) {
+        let client = self.ledger.request_of(id).client;
+        let disagrees = |other: &usize| {
+            self.ledger.grants[*other].is_relied_on(self.now)
+                && self.ledger.request_of(*other).client.disagrees_with(&client)
+        };
+        for other in self.ledger.held.iter().copied().filter(disagrees).collect::<Vec<_>>() {
+            self.check_rivalry(other, id);
+        }
+    }
+
     /// Compares expiry times, so a record that will expire too early is found when it is written.
     pub(super) fn check_protection(&mut self, key: Key) {
         for id in self.ledger.locks[&key].held.clone() {

@@ -76,14 +76,18 @@ impl World {
         self.judge(Oracle::Finality, Some(grant.lock()), excuse, what);
     }
 
-    /// An expired lock has been extended. Through one failure at a time, it must have had no other holder since.
+    /// An expired lock has been extended. It must have had no other holder since, unless several failures have copied its
+    /// record without a rescue.
     pub(crate) fn check_revival(&mut self, id: usize) {
         let grant = &self.ledger.grants[id];
         let mut later = self.ledger.locks[&grant.keys[0]].grants.iter().filter(|other| **other > id);
         let Some(other) = later.find(|other| self.ledger.grants[**other].until > 0) else { return };
 
         let what = format!("{grant} is extended after {} has held its lock", self.ledger.grants[*other]);
-        if self.setup.is_routine {
+        let is_rescued = self.copies(id, grant.keys[0]).any(|it| it.is_from("rescue") && grant.until < it.from);
+        // No command on an adopted lock shows its validity: limit 7.4.
+        let is_adopted = self.ledger.request_of(id).client.kind == Kind::Adopted;
+        if self.setup.is_routine || (is_rescued && !is_adopted) {
             self.judge(Oracle::Finality, Some(grant.lock()), None, what);
         } else {
             self.verdict.count("revivals");

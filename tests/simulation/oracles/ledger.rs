@@ -10,7 +10,7 @@ use support::linearizable::Workload;
 
 use super::keeping::Upkeep;
 use super::records::Record;
-use crate::clients::{Client, Kind};
+use crate::clients::Client;
 use crate::history::{label, note};
 use crate::hosts::{Hosts, MEMBERS, NONE};
 use crate::schedule::Ms;
@@ -157,8 +157,8 @@ impl Grant {
 impl Request {
     /// Whether either can take the other's lock over.
     pub(super) fn has_owner_of(&self, other: &Self) -> bool {
-        let takes_over = |it: &Self| !matches!(it.client.kind, Kind::Shared | Kind::Adopted);
-        self.client.owner.is_some() && self.client.owner == other.client.owner && takes_over(self) && takes_over(other)
+        let [one, other] = [self.client, other.client];
+        one.owner == other.owner && one.takes_over() && other.takes_over() && !one.disagrees_with(&other)
     }
 
     pub(crate) fn is_granted(&self) -> bool {
@@ -316,6 +316,7 @@ impl World {
             }
             self.check_lock(key);
         }
+        self.check_kinds(id);
         if grant.until == 0 {
             self.check_fence(id);
         }

@@ -60,14 +60,25 @@ impl World {
         self.answered_requests().flat_map(|it| it.client.locks().skip(1)).collect()
     }
 
+    /// Returns the locks whose clients disagree on the kind of holder.
+    fn mixed_locks(&self) -> BTreeSet<usize> {
+        let disagrees = |it: &&Client| {
+            self.ledger.requests_for(it.lock).next().is_some_and(|(_, first)| first.client.disagrees_with(it))
+        };
+        self.answered_requests().map(|it| &it.client).filter(disagrees).map(|it| it.lock).collect()
+    }
+
     fn changes_by_lock(&self) -> BTreeMap<Wanted, Vec<(Ms, Change)>> {
         let joined = self.joined_locks();
+        let mixed = self.mixed_locks();
         let mut by_lock = BTreeMap::<_, Vec<_>>::new();
 
         for request @ Request { client, asked, answered, .. } in self.answered_requests() {
             let has_failed = self.processes[request.process].has_failed(*asked, *answered);
             let stopped = if request.is_granted() { *answered } else { answered + LONGEST_PAUSE };
 
+            // Any holder may then keep a client out.
+            let client = &if mixed.contains(&client.lock) { Client { kind: Kind::Plain, ..*client } } else { *client };
             for wanted in Wanted::touched_by(client, &joined) {
                 let changes = by_lock.entry(wanted).or_default();
                 if let Reply::Granted(grant) = request.reply {

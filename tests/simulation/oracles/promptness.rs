@@ -52,11 +52,14 @@ impl World {
     /// Returns until when records that outlived their attempt were in the request's way.
     fn held_until(&self, request: &Request) -> Ms {
         let ends = request.client.keys().map(|key| self.record_ends(request, key).max().unwrap_or(0));
-        if request.client.kind == Kind::Permit { ends.min() } else { ends.max() }.unwrap_or(0)
+        if request.client.kind != Kind::Permit {
+            return ends.max().unwrap_or(0);
+        }
+        self.record_ends(request, Key::of(request.client.lock)).chain(ends.min()).max().unwrap_or(0)
     }
 
     fn record_ends(&self, request: &Request, key: Key) -> impl Iterator<Item = Ms> {
-        let conflicts = |it: &&Record| request.client.kind != Kind::Shared || !it.value.ends_with(b".shared");
+        let conflicts = move |it: &&Record| key.permit.is_some() || request.is_refused_by(it);
         let is_held =
             |it: &&Record| it.until.min(self.now) - it.from >= LASTING || self.ledger.grant_of(&it.value).is_some();
         let records = self.ledger.locks.get(&key).into_iter().flat_map(Lock::all_records);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use redlock_locks::lock::{AdoptedRecord, Token};
+use redlock_locks::primary::scripts;
 
 use super::Standing;
 use super::ledger::{Key, Lock};
@@ -36,12 +37,12 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn of(process: usize, command: &Command<'_>) -> Self {
-        let step = match (command.script.map(|it| it.name().trim_end_matches("_many")), command.words[0]) {
-            (Some("shared_take"), _) | (None, b"SET") => "acquire",
+        let step = match (command.script.map(|_| command.name()), command.words[0]) {
+            (Some("shared_take" | "take"), _) | (None, b"SET") => "acquire",
             (Some("repair"), _) if command.words.windows(4).any(|it| it[0] == b"write" && it[3].starts_with(b"-")) => {
                 "rescue"
             }
-            (Some(script), _) => script,
+            (Some(name), _) => scripts::ALL.iter().map(|it| it.name()).find(|it| *it == name).expect("a script's name"),
             (None, b"DELEX" | b"DELIFEQ") => "release",
             (None, _) => "command",
         };

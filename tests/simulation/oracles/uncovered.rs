@@ -9,6 +9,7 @@ use redlock_locks::settings::Quarantine;
 use super::records::Record;
 use super::truth::{PATIENCE, Step};
 use super::{Excuse, Key, Standing};
+use crate::clients::Kind;
 use crate::hosts::{Hosts, MASTERS, MEMBERS, NONE, twin};
 use crate::schedule::{Discovery, Ms};
 use crate::world::{Process, TICK, World};
@@ -83,14 +84,18 @@ impl World {
     /// Whether a record with this value refuses the grant's rivals. Another reader's does not, since it may leave at any time.
     pub(super) fn protects(&self, id: usize, value: &[u8]) -> bool {
         let grant = &self.ledger.grants[id];
-        let owner = Token::owner_in(grant.token.as_bytes()).filter(|_| !grant.token.is_shared());
+        let owner = Token::owner_in(grant.token.as_bytes()).filter(|_| {
+            self.ledger.request_of(id).client.takes_over() || self.ledger.request_of(id).client.kind == Kind::Adopted
+        });
         grant.owns(value) || value == KEY_BLOCKER.as_bytes() || owner.is_some() && owner == Token::owner_in(value)
     }
 
-    /// The records that the grant's keys have had since it began.
+    /// The records that the grant's keys, and a permit's name, have had since it began.
     fn records_on_keys_of(&self, id: usize) -> impl Iterator<Item = &Record> {
         let grant = &self.ledger.grants[id];
-        grant.keys.iter().flat_map(|key| self.ledger.locks[key].all_records()).filter(|it| grant.started <= it.until)
+        let names = grant.keys.iter().filter(|key| key.permit.is_some()).map(|key| Key::of(key.lock));
+        let records = grant.keys.iter().copied().chain(names).flat_map(|key| self.ledger.locks[&key].all_records());
+        records.filter(|it| grant.started <= it.until)
     }
 
     fn ended_unawares(&self, id: usize) -> Option<Excuse> {

@@ -33,9 +33,12 @@ impl<'a> Command<'a> {
         Self::of(line.split('\'').enumerate().flat_map(split).map(str::as_bytes).collect())
     }
 
-    /// The name of the script, which is the same for its grouped form, or else of the command.
+    /// The name of the script, which is the same for its grouped form, or of a permit's step, or else of the command.
     pub(crate) fn name(&self) -> &'a str {
         match self.script {
+            Some(script) if script.name() == "permit" => {
+                str::from_utf8(self.words[self.words.len() - 1]).expect("ASCII")
+            }
             Some(script) => script.name().trim_end_matches("_many"),
             None => str::from_utf8(self.words[0]).expect("ASCII"),
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use redlock_locks::entropy::token_checksum;
-use redlock_locks::lock::{KEY_BLOCKER, Owner, Token};
+use redlock_locks::lock::{KEY_BLOCKER, Owner, Permits, Token};
 use redlock_locks::primary::scripts::{self, Script};
 use redlock_locks::protocol::Answer;
 use support::{ByteClient, Cluster, Kind, Random, Server, ServerOptions, Value, from_environment};
@@ -83,7 +83,9 @@ impl Dialect {
         let flags = String::from_utf8_lossy(scripts::UNDECLARED_KEYS);
         let head = match script.name() {
             _ if self != Self::OneShard || keys.len() == 1 => words(&["EVAL", source, &count]),
-            "repair" | "reclaim" | "release_with_tombstone" => words(&["EVAL", &format!("{flags}{source}"), "0"]),
+            "repair" | "reclaim" | "release_with_tombstone" | "permit" => {
+                words(&["EVAL", &format!("{flags}{source}"), "0"])
+            }
             _ => words(&["EVAL", &format!("{flags}{}{source}", *scripts::KEYS_FROM_ARGUMENTS), "0", &count]),
         };
         [head, keys.iter().map(|key| self.key(key)).collect(), arguments].concat()
@@ -104,6 +106,9 @@ impl Generator {
     fn new(seed: u64) -> Self {
         let token = |owner: Option<&'static str>, byte| {
             let mut bytes = [byte; 20];
+            if let Some(size) = Permits::new(i64::from(byte % 4)) {
+                Token::mark_size(&mut bytes, size);
+            }
             let checksum = token_checksum(&bytes);
             bytes[16..].copy_from_slice(&checksum);
             let owner = owner.map(|name| Owner::new(Bytes::from(name)).expect("a short name"));
@@ -111,7 +116,9 @@ impl Generator {
         };
         let exclusive =
             vec![token(None, 0xa1), token(Some("me"), 0xa2), token(Some("me"), 0xa3), token(Some("you"), 0xa4)];
-        let readers = exclusive.iter().map(|token| format!("{token}.shared")).collect();
+        let entry = |token: &String| format!(":{}", &token[token.len() - 40..]);
+        let members = exclusive.iter().cloned().chain(exclusive.iter().map(entry));
+        let readers = members.map(|member| format!("{member}.shared")).collect();
         // 1E2 could be misread as an exponent.
         let ballots = [
             [0, 0, 0],
@@ -198,7 +205,7 @@ impl Generator {
         steps.extend([-1, -3].into_iter().take(self.random.below(3)));
         steps.extend(self.random.percent(30).then_some(9));
         let mut commands = Vec::new();
-        for (step, reader) in steps.iter().zip(self.readers.iter().cycle().skip(self.random.below(4))) {
+        for (step, reader) in steps.iter().zip(self.readers.iter().cycle().skip(self.random.below(8))) {
             let member = if self.random.percent(5) { format!("member{step}") } else { reader.clone() };
             commands.push(words(&["ZADD", key, &(now_ms + step * STEP).to_string(), &member]));
             self.stored.push(member);
@@ -260,6 +267,7 @@ impl Generator {
                     &[&marker, step, &self.token(kind), kind, &ttl, "4800000", self.random.pick(&["0", "0", "1"])],
                 )
             }
+            "permit" => return self.permit_call(),
             "negotiate" | "mark" | "seal" | "record_evictions" => return self.bookkeeping_call(name, &marker),
             "refill_read" => (
                 &["a", "b", "members"],
@@ -277,6 +285,13 @@ impl Generator {
             _ => panic!("no arguments are generated for {name}"),
         };
         (words(keys), words(arguments))
+    }
+
+    /// `b` is the semaphore's name.
+    fn permit_call(&mut self) -> (Words, Words) {
+        let step = self.random.pick(&["take", "take_over", "extend", "reclaim", "release", "release_with_tombstone"]);
+        let (keys, arguments) = self.call(if step == "take" { "extend" } else { step });
+        ([words(&["b"]), keys].concat(), [arguments, words(&[step])].concat())
     }
 
     fn bookkeeping_call(&mut self, name: &str, marker: &str) -> (Words, Words) {
@@ -507,7 +522,7 @@ async fn compare_on_clusters(dialect: Dialect) {
         for script in scripts::ALL.iter().filter(|it| dialect == Dialect::OneSlot || !it.name().ends_with("_many")) {
             let only_reads = script.name() == "trial" || READ_ONLY.contains(&script.name());
             // These have several steps, each of which touches other keys.
-            let has_steps = dialect == Dialect::OneShard && ["repair", "reclaim"].contains(&script.name());
+            let has_steps = dialect == Dialect::OneShard && ["repair", "reclaim", "permit"].contains(&script.name());
             let (mut missing, mut seeds) = (if has_steps { 60 } else { 5 }, 0..2_000);
             while missing > 0 {
                 let seed = seeds.next().unwrap_or_else(|| panic!("{} hardly ever writes", script.name()));

@@ -57,8 +57,8 @@ async fn every_kind_of_lock_has_a_hold_time() {
     let several = granted(&client.call(&["RMLOCK", "2", &one, &two, "30000"]).await);
     granted(&client.call(&["RLOCK", &broken, "30000"]).await);
     granted(&client.call(&["RLOCK", &bound, "30000", "SESSION"]).await);
-    granted(&client.call(&["RLOCK", &retried, "30000", "OWNER", "me"]).await);
-    let retry = granted(&client.call(&["RLOCK", &retried, "30000", "OWNER", "me"]).await);
+    granted(&client.call(&["RLOCK", &retried, "30000", "OWNER", "me", "TAKEOVER"]).await);
+    let retry = granted(&client.call(&["RLOCK", &retried, "30000", "OWNER", "me", "TAKEOVER"]).await);
     assert_eq!(measured.read("job*", OUTCOMES).await, ["11", "5", "5", "0", "0"]);
     assert_eq!(client.call(&["RMUNLOCK", "2", &one, &two, &several.token]).await, Value::Integer(2));
     assert_eq!(client.call(&["RUNLOCK", &retried, &retry.token]).await, Value::Integer(1));

@@ -32,7 +32,7 @@ async fn rlock_and_adopted_locks_exclude_each_other() {
     let Front { primaries, proxy, upstream: _upstream } = Front::start(Kind::any()).await;
     let key = lock();
     take(&proxy, &key, "me").await;
-    for owner in [&[][..], &["OWNER", "me"], &["OWNER", "you"]] {
+    for owner in [&[][..], &["OWNER", "me", "TAKEOVER"], &["OWNER", "you", "TAKEOVER"]] {
         let rlock = [&["RLOCK", &key, "50000"][..], owner].concat();
         assert_eq!(Lock::of(&proxy.command(&rlock).await), None, "{owner:?}");
     }
@@ -40,7 +40,7 @@ async fn rlock_and_adopted_locks_exclude_each_other() {
     assert!(!shown.contains("me"), "{shown}");
     assert_eq!(proxy.command(&["DEL", &key]).await, Value::Integer(1));
 
-    let held = granted(&proxy.command(&["RLOCK", &key, "50000", "OWNER", "me"]).await);
+    let held = granted(&proxy.command(&["RLOCK", &key, "50000", "OWNER", "me", "TAKEOVER"]).await);
     assert!(take(&proxy, &key, "me").await.is_null());
     assert_eq!(release(&proxy, &key, "me").await, Value::Integer(0));
     // The token can release the lock, so GET returns only the digest that RINSPECT shows.

@@ -84,7 +84,10 @@ async fn password_in_upstream_is_not_lent_to_clients() {
 #[tokio::test]
 async fn clients_keep_the_configured_database_and_their_own_user() {
     let server = guarded().await;
-    assert_eq!(server.command(&["ACL", "SETUSER", "shop", "on", ">own", "~shop:*", "+@all"]).await, Value::ok());
+    assert_eq!(
+        server.command(&["ACL", "SETUSER", "shop", "on", ">own", "~shop:*", "~job:*", "+@all"]).await,
+        Value::ok()
+    );
     let upstream = format!("{}/3", with_password(&server.address()));
     let mut direct = server.connect().await;
     assert_eq!(direct.call(&["SELECT", "3"]).await, Value::ok());

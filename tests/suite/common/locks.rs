@@ -86,11 +86,13 @@ pub(crate) fn with_usage(command: &str, error: &str) -> String {
     let command = command.to_uppercase();
     let arguments = match command.as_str() {
         "RLOCK" => {
-            "key milliseconds [OWNER name] [WAIT milliseconds] [FENCE] [SHARED] [PERMITS count [NEW]] [SESSION [NOTIFY]]"
+            "key milliseconds [OWNER name] [TAKEOVER] [WAIT milliseconds] [FENCE] [SHARED] [PERMITS count] [SESSION [NOTIFY]]"
         }
         "RUNLOCK" => "key token",
         "REXTEND" => "key token milliseconds [WITHIN validity] [WAIT timeout] [SESSION [NOTIFY]]",
-        "RMLOCK" => "numkeys key [key ...] milliseconds [OWNER name] [WAIT milliseconds] [SHARED] [SESSION [NOTIFY]]",
+        "RMLOCK" => {
+            "numkeys key [key ...] milliseconds [OWNER name] [TAKEOVER] [WAIT milliseconds] [SHARED] [SESSION [NOTIFY]]"
+        }
         "RMUNLOCK" => "numkeys key [key ...] token",
         "RMEXTEND" => "numkeys key [key ...] token milliseconds [WITHIN validity] [WAIT timeout]",
         _ => return error.to_owned(),

@@ -19,14 +19,14 @@ async fn standby(proxy: &Proxy, form: &str, other: &Proxy) -> [Contender; 2] {
 }
 
 #[tokio::test]
-async fn a_waiting_rmlock_leaves_its_free_key_and_the_permits_to_others() {
+async fn a_waiting_rmlock_leaves_its_free_key_to_others() {
     let mut sites = one_site().await;
     sites.add_proxies(PROXY, 2, patiently).await;
     let _both = standby(&sites.proxies[0], SEVERAL, &sites.proxies[1]).await;
 
     for proxy in &sites.proxies {
         Contender::holder(proxy, PLAIN, "job:2").await.release().await;
-        Contender::holder(proxy, PERMIT, "job").await.release().await;
+        Contender::holder(proxy, PERMIT, "job:2").await.release().await;
     }
 }
 

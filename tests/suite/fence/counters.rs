@@ -92,7 +92,7 @@ async fn counter_keys_contain_the_prefix_once() {
         for index in 0..3 {
             assert_eq!(names(fleet, index, &key).await, expected, "{kind}");
         }
-        let taken_over = take(&mut client, &unique_key("other"), &["OWNER", "me"]).await;
+        let taken_over = take(&mut client, &unique_key("other"), &["OWNER", "me", "TAKEOVER"]).await;
         assert!(taken_over.number > first.number, "{kind}");
         release(&mut client, &key, &first).await;
         assert!(lock_and_release(&proxy, &key).await > first.number, "{kind}");

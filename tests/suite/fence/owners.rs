@@ -14,9 +14,9 @@ async fn take_over_through_any_proxy_has_a_larger_number() {
         let proxies = [start(patient(fleet.addresses())).await, start(patient(fleet.addresses())).await];
         let mut clients = [proxies[0].connect().await, proxies[1].connect().await];
         let key = unique_key("take-over");
-        let mut last = take(&mut clients[0], &key, &["OWNER", "me"]).await;
+        let mut last = take(&mut clients[0], &key, &["OWNER", "me", "TAKEOVER"]).await;
         for turn in 1..10 {
-            let next = take(&mut clients[turn % 2], &key, &["OWNER", "me"]).await;
+            let next = take(&mut clients[turn % 2], &key, &["OWNER", "me", "TAKEOVER"]).await;
             assert!(next.number > last.number, "{kind} x {count}: {next:?} after {last:?}");
             assert_ne!(next.lock.token, last.lock.token);
             // A quorum stores the new number, whichever primaries stored the previous one.
@@ -27,7 +27,7 @@ async fn take_over_through_any_proxy_has_a_larger_number() {
         let taken_over = proxies[0].counter("rlock_taken_over").await + proxies[1].counter("rlock_taken_over").await;
         assert_eq!(taken_over, 9, "{kind} x {count}");
         assert_eq!(clients[0].call(&["RUNLOCK", &key, &last.lock.token]).await, Value::Integer(1));
-        let next = take(&mut clients[1], &key, &["OWNER", "other"]).await;
+        let next = take(&mut clients[1], &key, &["OWNER", "other", "TAKEOVER"]).await;
         assert!(next.number > last.number, "{kind} x {count}: {next:?} after {last:?}");
     }
 }
@@ -39,11 +39,11 @@ async fn a_take_over_gets_a_fencing_number_on_request() {
     for &kind in Kind::all() {
         let SharedRig { proxy, .. } = Rig::shared(kind, 3).await;
         let (mut client, key) = (proxy.connect().await, unique_key("asks"));
-        let plain = ["RLOCK", &key, LONGEST_TTL, "OWNER", "me"];
+        let plain = ["RLOCK", &key, LONGEST_TTL, "OWNER", "me", "TAKEOVER"];
         assert!(Lock::of(&client.call(&plain).await).is_some());
-        let first = take(&mut client, &key, &["OWNER", "me"]).await;
+        let first = take(&mut client, &key, &["OWNER", "me", "TAKEOVER"]).await;
         assert!(Lock::of(&client.call(&plain).await).is_some());
-        let second = take(&mut client, &key, &["OWNER", "me"]).await;
+        let second = take(&mut client, &key, &["OWNER", "me", "TAKEOVER"]).await;
         assert!(second.number > first.number, "{kind}: {second:?} after {first:?}");
     }
 }
@@ -58,7 +58,7 @@ async fn a_partial_take_over_has_a_number_that_a_quorum_accepted() {
         let proxies = [start(patient(fleet.addresses())).await, start(patient(fleet.addresses())).await];
         let mut clients = [proxies[0].connect().await, proxies[1].connect().await];
         let key = unique_key("partial");
-        let mut last = take(&mut clients[0], &key, &["OWNER", "me"]).await;
+        let mut last = take(&mut clients[0], &key, &["OWNER", "me", "TAKEOVER"]).await;
         for turn in 1..6 {
             // Make sure that no SET of the previous grant is still in flight.
             settled(&proxies[0]).await;
@@ -72,7 +72,7 @@ async fn a_partial_take_over_has_a_number_that_a_quorum_accepted() {
             }
             let proxy = turn % 2;
             let before = second_rounds(&proxies[proxy]).await;
-            let next = take(&mut clients[proxy], &key, &["OWNER", "me"]).await;
+            let next = take(&mut clients[proxy], &key, &["OWNER", "me", "TAKEOVER"]).await;
             assert!(next.number > last.number, "{kind}: {next:?} after {last:?}");
             assert_eq!(second_rounds(&proxies[proxy]).await, before + 1, "{kind}: {next:?}");
             let kept = counters(fleet, &key).await.into_iter().flatten().filter(|&kept| kept >= next.number).count();
@@ -91,13 +91,13 @@ async fn refused_client_takes_no_fence_number() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;
         let (mut holder, mut other) = (proxy.connect().await, proxy.connect().await);
         let key = unique_key("refused");
-        let first = take(&mut holder, &key, &["OWNER", "me"]).await;
+        let first = take(&mut holder, &key, &["OWNER", "me", "TAKEOVER"]).await;
         every_primary_holds(fleet, &key, &first.lock.token).await;
-        for options in [&["FENCE"][..], &["FENCE", "OWNER", "other"]] {
+        for options in [&["FENCE"][..], &["FENCE", "OWNER", "other", "TAKEOVER"]] {
             let reply = other.call(&[&["RLOCK", &key, LONGEST_TTL], options].concat()).await;
             assert_eq!(Fenced::of(&reply), None, "{kind}");
         }
-        let second = take(&mut holder, &key, &["OWNER", "me"]).await;
+        let second = take(&mut holder, &key, &["OWNER", "me", "TAKEOVER"]).await;
         assert!(second.number > first.number, "{kind}: {second:?} after {first:?}");
     }
 }

@@ -20,7 +20,7 @@ async fn script_flush_is_unnoticed_by_clients() {
         let rig = Rig::direct(kind, 3, &[("probe_interval_ms", 60_000)]).await;
         let (key, owned) = (unique_key("forgotten"), unique_key("forgotten-owned"));
         let mut client = rig.proxy.connect().await;
-        let mut held = take(&mut client, &owned, &["OWNER", "me"]).await;
+        let mut held = take(&mut client, &owned, &["OWNER", "me", "TAKEOVER"]).await;
         let mut last = 0;
         for turn in 0..12 {
             // Flush one, two or all three primaries.
@@ -37,7 +37,7 @@ async fn script_flush_is_unnoticed_by_clients() {
 
             settled(&rig.proxy).await;
             forget_scripts(&rig.fleet, forgetful).await;
-            let next = take(&mut client, &owned, &["OWNER", "me"]).await;
+            let next = take(&mut client, &owned, &["OWNER", "me", "TAKEOVER"]).await;
             assert!(next.number > held.number, "{kind}, turn {turn}: {next:?} after {held:?}");
             held = next;
         }
@@ -111,7 +111,9 @@ async fn wait_and_session_locks_have_fence_numbers_too() {
         let mut holder = proxy.connect().await;
         let mut waiter = proxy.connect().await;
         let first = take(&mut holder, &key, &["SESSION"]).await;
-        waiter.send(&["RLOCK", &key, LONGEST_TTL, "WAIT", "600000", "OWNER", "me", "FENCE", "SESSION"]).await;
+        waiter
+            .send(&["RLOCK", &key, LONGEST_TTL, "WAIT", "600000", "OWNER", "me", "TAKEOVER", "FENCE", "SESSION"])
+            .await;
         assert!(waiter.is_quiet_for(Duration::from_millis(50)).await);
         super::release(&mut holder, &key, &first).await;
         let second = super::Fenced::of(&waiter.read_reply().await).expect("the waiter gets the lock");

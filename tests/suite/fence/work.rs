@@ -151,7 +151,7 @@ impl Work {
         key: usize,
         random: &mut Random,
     ) -> bool {
-        let options = ["OWNER", name];
+        let options = ["OWNER", name, "TAKEOVER"];
         let mut last: Option<(usize, Held<'_>)> = None;
         for _ in 0..=random.below(4) {
             if let Some((_, held)) = &last {
@@ -161,7 +161,7 @@ impl Work {
             if random.below(4) == 0 {
                 // Abandon a request, and retry through a random proxy while it is still in flight.
                 let mut gone = self.proxies[random.below(PROXIES)].connect().await;
-                gone.send(&["RLOCK", &self.keys[key], OWNERS_TTL, "FENCE", "OWNER", name]).await;
+                gone.send(&["RLOCK", &self.keys[key], OWNERS_TTL, "FENCE", "OWNER", name, "TAKEOVER"]).await;
                 random.pause(1).await;
             }
             let proxy = random.below(PROXIES);

@@ -10,17 +10,17 @@ use super::page::{Block, Page, ROOT, Run};
 use super::shell::{Outcome, Shell};
 use super::transcript::Tokens;
 
-/// Copies all files of the repository that git does not ignore into a temporary directory.
-fn fresh_copy() -> TempDir {
+/// Copies all files of the repository at `root` that git does not ignore into a temporary directory.
+pub(super) fn fresh_copy(root: &Path) -> TempDir {
     let copy = tempfile::tempdir().expect("a folder");
     let git = ["ls-files", "--cached", "--others", "--exclude-standard", "-z"];
-    let list = Command::new("git").args(git).current_dir(ROOT).output().expect("git is installed");
+    let list = Command::new("git").args(git).current_dir(root).output().expect("git is installed");
     assert!(list.status.success(), "{}", String::from_utf8_lossy(&list.stderr));
     let paths = list.stdout.split(|byte| *byte == 0).map(|path| String::from_utf8_lossy(path).into_owned());
-    for path in paths.filter(|path| !path.is_empty() && Path::new(ROOT).join(path).is_file()) {
+    for path in paths.filter(|path| !path.is_empty() && root.join(path).is_file()) {
         let target = copy.path().join(&path);
         fs::create_dir_all(target.parent().expect("it is in a folder")).expect("a folder can be made");
-        fs::copy(Path::new(ROOT).join(&path), &target).unwrap_or_else(|error| panic!("{path}: {error}"));
+        fs::copy(root.join(&path), &target).unwrap_or_else(|error| panic!("{path}: {error}"));
     }
     copy
 }
@@ -66,7 +66,7 @@ fn run_step(shell: &mut Shell, command: &str, shown: &[String]) -> Outcome {
 
 /// Runs the code blocks of a page of the manual. Returns a message for each command that fails, or prints something
 /// other than the page shows.
-fn run_page(page: &Page, folder: &Path) -> Vec<String> {
+pub(super) fn run_page(page: &Page, folder: &Path) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut tokens = Tokens::default();
     let mut shell = Shell::open(folder);
@@ -95,7 +95,7 @@ fn run_page(page: &Page, folder: &Path) -> Vec<String> {
                 }
             }
             (_, Run::PartOf(path)) => {
-                let file = fs::read_to_string(Path::new(ROOT).join(path)).unwrap_or_default();
+                let file = fs::read_to_string(folder.join(path)).unwrap_or_default();
                 if !without_indent(file.lines()).contains(&without_indent(block.lines.iter().map(String::as_str))) {
                     complain(format!("{path} does not have this code"));
                 }
@@ -132,7 +132,7 @@ macro_rules! followed {
     ($($name:ident = $path:literal,)*) => {
         $(#[test]
         fn $name() {
-            let wrong = run_page(&Page::read($path), fresh_copy().path());
+            let wrong = run_page(&Page::read($path), fresh_copy(Path::new(ROOT)).path());
             assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
         })*
 

@@ -39,7 +39,11 @@ pub(super) struct Block {
 
 impl Page {
     pub(super) fn read(path: &str) -> Self {
-        let text = fs::read_to_string(Path::new(ROOT).join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
+        Self::read_in(Path::new(ROOT), path)
+    }
+
+    pub(super) fn read_in(root: &Path, path: &str) -> Self {
+        let text = fs::read_to_string(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
         Self { path: path.to_owned(), text }
     }
 

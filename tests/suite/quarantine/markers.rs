@@ -101,7 +101,7 @@ async fn no_ttl_is_longer_than_every_marker_allows() {
     let long = Proxy::start(PROXY, Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 90_000)).await;
     for (verb, arguments) in [("rlock", ["job", "5001"].as_slice()), ("rextend", &["job", "token", "5001"])] {
         let words: Vec<&str> = [verb].iter().chain(arguments).copied().collect();
-        let expected = format!("ERR invalid expire time in '{verb}' command: 4 to 5000 milliseconds");
+        let expected = format!("MAXTTL 5000 invalid expire time in '{verb}' command: 4 to 5000 milliseconds");
         assert_eq!(short.command(&words).await, Value::error(format!("{expected}{RAISE_MAX_TTL}")));
         let until = "until all primaries have learnt max_ttl_ms=90000, for which all of them must be connected";
         assert_eq!(long.command(&words).await, Value::error(format!("{expected}, {until}")));

@@ -271,7 +271,8 @@ async fn an_upstream_behind_a_unix_socket_serves_as_well() {
         let socket = folder.path().join("upstream").display().to_string();
         let arguments = vec!["--unixsocket".into(), socket.clone()];
         let _upstream = Server::start(kind, ServerOptions { arguments, ..ServerOptions::default() }).await;
-        let proxy = proxy_before(kind, &format!("unix:{socket}")).await;
+        let options = options(shared(kind, 3).await.addresses(), &format!("unix:{socket}"));
+        let proxy = Proxy::start(PROXY, options.password("own")).await;
         let mut client = proxy.connect().await;
         assert_eq!(client.call(&["SET", "k", "v"]).await, Value::ok());
         may_lock(&mut client).await;

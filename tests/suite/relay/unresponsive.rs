@@ -177,7 +177,10 @@ async fn client_reply_skip_neither_delays_nor_shifts_replies() {
 
         for mode in ["OFF", "SKIP"] {
             let mut client = front.proxy.connect().await;
-            assert_eq!(client.call(&["ACL", "SETUSER", "few", "on", "nopass", "+@all", "-client"]).await, Value::ok());
+            assert_eq!(
+                client.call(&["ACL", "SETUSER", "few", "on", "nopass", "~refused-*", "+@all", "-client"]).await,
+                Value::ok()
+            );
             assert_eq!(client.call(&["AUTH", "few", "x"]).await, Value::ok());
             client.send_raw(format!("CLIENT REPLY {mode}\r\nRLOCK refused-{mode} 60000\r\nGET a\r\n")).await;
             client.shutdown_write().await;

@@ -111,7 +111,7 @@ async fn a_late_repair_does_not_revive_a_token_that_was_taken_over() {
     first.relays[0].holding().await;
 
     second.relays[2].set(Direction::ToServer, Fault::Hold);
-    let token = granted(&second.proxy.command(&["RLOCK", "job", TTL, "OWNER", "me"]).await).token;
+    let token = granted(&second.proxy.command(&["RLOCK", "job", TTL, "OWNER", "me", "TAKEOVER"]).await).token;
     assert_eq!(second.proxy.command(&["RUNLOCK", "job", &token]).await, Value::Integer(1));
     first.relays[0].heal();
     assert!(first.proxy.command(&["REXTEND", "job", &previous, TTL]).await.is_null());

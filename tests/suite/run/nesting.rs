@@ -89,9 +89,33 @@ async fn a_step_that_waits_long_for_its_turn_names_the_remedy() {
 
 #[tokio::test]
 async fn a_nested_job_ends_when_its_turn_is_lost() {
-    let job = format!(r#"sh -c '{PROXY} break --yes "$KEY#nested" >/dev/null; exec sleep 600'"#);
+    // The turn's name is the first field there, and ends in a percent-encoded colon and the holder.
+    let holder = r#"$(echo "$REDLOCK_OUTER_LOCKS" | sed "s/,.*//; s/.*%3A//")"#;
+    let job = format!(r#"sh -c '{PROXY} break --yes "$KEY#nested:{holder}" >/dev/null && exec sleep 600'"#);
     let ended = under_lock("", &format!(r#"$RUN --ttl 3s --on-lost 'echo hook' "$KEY" {job}"#)).await;
     assert_eq!((ended.status, ended.errors.matches("hook").count()), (Some(70), 1), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_turn_that_a_job_has_left_delays_no_step_of_the_next() {
+    let (rig, key) = (rig().await, unique_key("nested"));
+    let step = ["--wait", "0s", &key, PROXY, "locks"];
+    let job =
+        async || ended(run(&rig.proxy.address(), &[&["--wait", "60s", &key, PROXY, "run"], &step[..]].concat())).await;
+
+    let first = job().await;
+    let turn = first.output.split_whitespace().find(|word| word.starts_with(&format!("{key}#nested")));
+    let turn = turn.unwrap_or_else(|| panic!("{first:?}"));
+    granted(&rig.proxy.command(&["RLOCK", turn, "60000", "WAIT", "60000"]).await);
+    assert_eq!(job().await.status, Some(0));
+}
+
+#[tokio::test]
+async fn a_nested_run_of_another_kind_says_so() {
+    for (outer, inner) in [("", "--permits 2"), ("--permits 2", "")] {
+        let ended = under_lock(outer, &format!(r#"$RUN --wait 1h {inner} "$KEY" true"#)).await;
+        assert!(ended.status == Some(64) && ended.errors.contains("the same --permits"), "{ended:?}");
+    }
 }
 
 #[tokio::test]
@@ -124,7 +148,7 @@ async fn inherit_permit_takes_one_if_there_is_none_to_inherit() {
 
 #[tokio::test]
 async fn another_lock_inherits_neither_token_nor_fence() {
-    for inner in [r#""$KEY-2""#, r#"--permits 2 "$KEY""#] {
+    for inner in [r#""$KEY-2""#, r#"--permits 2 "$KEY-2""#] {
         let ended = under_lock("--fence", &format!("show; $RUN {inner} show")).await;
         let shown: Vec<_> = lines(&ended).into_iter().filter_map(|line| line.split_once(' ')).collect();
         assert!(shown[0].0 != shown[1].0 && shown[0].1 != "none" && shown[1].1 == "none", "{shown:?}");

@@ -40,14 +40,14 @@ async fn retried(rig: &Rig, other: &Proxy, last: &[&[&str]]) {
         assert!(!client.call(&["PING"]).await.is_error());
         balancer.set(Direction::ToServer, Fault::Hold);
         let read = balancer.bytes_read(Direction::ToServer);
-        client.send(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me", "SESSION"]).await;
+        client.send(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me", "TAKEOVER", "SESSION"]).await;
         for command in last {
             client.send(command).await;
         }
         eventually(async || balancer.bytes_read(Direction::ToServer) > read, "the balancer to have it").await;
         drop(client);
         let mut holder = other.connect().await;
-        bind(&mut holder, &rig.fleet, &key, LONGEST_TTL, &["OWNER", "me"]).await;
+        bind(&mut holder, &rig.fleet, &key, LONGEST_TTL, &["OWNER", "me", "TAKEOVER"]).await;
         balancer.set(Direction::ToServer, Fault::Forward);
         eventually(async || balancer.open() == 0, "all of it to be run").await;
         none_bound(&rig.proxy).await;

@@ -201,9 +201,9 @@ async fn quit_releases_a_taken_over_lock_whose_token_was_used() {
     for knows in [true, false] {
         let key = unique_key("over");
         let mut previous = rig.proxy.connect().await;
-        bind(&mut previous, &rig.fleet, &key, LONGEST_TTL, &["OWNER", "me"]).await;
+        bind(&mut previous, &rig.fleet, &key, LONGEST_TTL, &["OWNER", "me", "TAKEOVER"]).await;
         let mut client = rig.proxy.connect().await;
-        let lock = granted(&client.call(&["RLOCK", &key, LONGEST_TTL, "SESSION", "OWNER", "me"]).await);
+        let lock = granted(&client.call(&["RLOCK", &key, LONGEST_TTL, "SESSION", "OWNER", "me", "TAKEOVER"]).await);
         if knows {
             assert!(client.call(&["REXTEND", &key, &lock.token, LONGEST_TTL]).await.integer() > 0);
         }
@@ -225,7 +225,7 @@ async fn a_session_that_takes_its_own_lock_over_has_lost_nothing() {
     let key = unique_key("again");
     let mut client = crate::common::resp3(&rig.proxy).await;
     for _ in 0..5 {
-        granted(&client.call(&["RLOCK", &key, SESSION_TTL, "SESSION", "NOTIFY", "OWNER", "me"]).await);
+        granted(&client.call(&["RLOCK", &key, SESSION_TTL, "SESSION", "NOTIFY", "OWNER", "me", "TAKEOVER"]).await);
         bound(&rig.proxy, 1).await;
     }
     outlive(&rig.fleet[0], SESSION_TTL).await;
@@ -239,7 +239,7 @@ async fn drain_leaves_session_locks_to_their_ttl() {
     let rig = Rig::direct(Kind::any(), 3, &[("shutdown_grace_ms", 4_000)]).await;
     let (stays, closes) = (unique_key("stays"), unique_key("closes"));
     let mut staying = rig.proxy.connect().await;
-    let lock = bind(&mut staying, &rig.fleet, &stays, LONGEST_TTL, &["OWNER", "me"]).await;
+    let lock = bind(&mut staying, &rig.fleet, &stays, LONGEST_TTL, &["OWNER", "me", "TAKEOVER"]).await;
     let mut closing = rig.proxy.connect().await;
     bind(&mut closing, &rig.fleet, &closes, LONGEST_TTL, &[]).await;
     rig.proxy.terminate();
@@ -253,7 +253,7 @@ async fn drain_leaves_session_locks_to_their_ttl() {
     every_primary_holds(&rig.fleet, &stays, &lock.token).await;
     // Its owner takes it over, through another proxy.
     let successor = start(crate::common::patient(rig.fleet.addresses())).await;
-    granted(&successor.command(&["RLOCK", &stays, LONGEST_TTL, "OWNER", "me"]).await);
+    granted(&successor.command(&["RLOCK", &stays, LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await);
 }
 
 /// `limits.idle_timeout_ms` does not disconnect a client that holds a session lock.

@@ -59,9 +59,9 @@ async fn a_lock_that_is_lost_to_a_failed_take_over_still_refuses_rivals() {
     let other = start(patient(relays.iter().map(Relay::address)).set("node_timeout_ms", 1_000)).await;
     occupy(&fleet[0], "job", "a failed attempt").await;
     let mut holder = proxy.connect().await;
-    let lock = granted(&holder.call(&["RLOCK", "job", LONG_TTL, "OWNER", "me", "SESSION"]).await);
+    let lock = granted(&holder.call(&["RLOCK", "job", LONG_TTL, "OWNER", "me", "TAKEOVER", "SESSION"]).await);
     relays[2].hold_from(&lock.token);
-    let retry = other.command(&["RLOCK", "job", LONG_TTL, "OWNER", "me"]).await;
+    let retry = other.command(&["RLOCK", "job", LONG_TTL, "OWNER", "me", "TAKEOVER"]).await;
     assert!(retry.is_error() || retry.is_null(), "{retry:?}");
     is_lost_but_not_free(&proxy, &fleet).await;
 }

@@ -45,13 +45,13 @@ async fn release_through_another_proxy_ends_the_session_lock() {
 
 async fn taken_over(previous: &Proxy, proxy: &Proxy, rig: &Rig, key: &str) {
     let mut client = previous.connect().await;
-    let lock = bind(&mut client, &rig.fleet, key, LONGEST_TTL, &["OWNER", "me"]).await;
+    let lock = bind(&mut client, &rig.fleet, key, LONGEST_TTL, &["OWNER", "me", "TAKEOVER"]).await;
     previous.kill();
     client.expect_closed().await;
     // Other owners are refused. The same owner gets the lock immediately, without it ever being free.
-    assert!(proxy.command(&["RLOCK", key, LONGEST_TTL, "OWNER", "another"]).await.is_null());
+    assert!(proxy.command(&["RLOCK", key, LONGEST_TTL, "OWNER", "another", "TAKEOVER"]).await.is_null());
     let mut client = proxy.connect().await;
-    let newer = granted(&client.call(&["RLOCK", key, SESSION_TTL, "SESSION", "OWNER", "me"]).await);
+    let newer = granted(&client.call(&["RLOCK", key, SESSION_TTL, "SESSION", "OWNER", "me", "TAKEOVER"]).await);
     assert_ne!(newer.token, lock.token);
     assert!(client.call(&["REXTEND", key, &newer.token, SESSION_TTL]).await.integer() > 0);
     assert!(proxy.command(&["RLOCK", key, LONGEST_TTL]).await.is_null());
@@ -74,9 +74,9 @@ async fn take_over_ends_the_previous_session_lock() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("former");
     let mut previous = rig.proxy.connect().await;
-    let lock = bind(&mut previous, &rig.fleet, &key, SESSION_TTL, &["OWNER", "me"]).await;
+    let lock = bind(&mut previous, &rig.fleet, &key, SESSION_TTL, &["OWNER", "me", "TAKEOVER"]).await;
     let mut client = rig.proxy.connect().await;
-    let newer = granted(&client.call(&["RLOCK", &key, SESSION_TTL, "SESSION", "OWNER", "me"]).await);
+    let newer = granted(&client.call(&["RLOCK", &key, SESSION_TTL, "SESSION", "OWNER", "me", "TAKEOVER"]).await);
     counted(&rig.proxy, "session_lost", 1).await;
     assert!(previous.call(&["REXTEND", &key, &lock.token, SESSION_TTL]).await.is_null());
     drop(previous);

@@ -115,15 +115,15 @@ async fn owner_takes_over_its_own_lock_at_once() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
         let key = &unique_key("trap4");
-        let first = granted(&client.call(&["RLOCK", key, "30000", "OWNER", "worker:1"]).await);
+        let first = granted(&client.call(&["RLOCK", key, "30000", "OWNER", "worker:1", "TAKEOVER"]).await);
         every_primary_holds(rig.fleet, key, &first.token).await;
-        let again = granted(&client.call(&["RLOCK", key, "30000", "OWNER", "worker:1"]).await);
+        let again = granted(&client.call(&["RLOCK", key, "30000", "OWNER", "worker:1", "TAKEOVER"]).await);
         a_quorum_holds(rig.fleet, key, &again.token).await;
 
         assert_ne!(first.token, again.token);
         assert_eq!(client.call(&["REXTEND", key, &first.token, "30000"]).await, Value::NullBulk);
         assert_eq!(client.call(&["RUNLOCK", key, &first.token]).await, Value::Integer(0));
-        for other in [&["RLOCK", key, "30000", "OWNER", "worker"][..], &["RLOCK", key, "30000"]] {
+        for other in [&["RLOCK", key, "30000", "OWNER", "worker", "TAKEOVER"][..], &["RLOCK", key, "30000"]] {
             assert_eq!(client.call(other).await, Value::NullArray, "{other:?}");
         }
         assert_eq!(client.call(&["RUNLOCK", key, &again.token]).await, Value::Integer(1));
@@ -139,7 +139,7 @@ async fn owner_retry_survives_the_first_attempts_withdrawal() {
         let other = Rig::shared(kind, count).await;
         let rig = Rig::shared_relayed(kind, count, &[("node_timeout_ms", 2_000)]).await;
         let key = &unique_key("trap4");
-        let retry = &["RLOCK", key, LONGEST_TTL, "OWNER", "worker"];
+        let retry = &["RLOCK", key, LONGEST_TTL, "OWNER", "worker", "TAKEOVER"];
 
         // The primaries receive the first attempt but their replies are held back, and then so is its withdrawal.
         for relay in &rig.relays {
@@ -197,7 +197,7 @@ async fn every_grant_has_a_random_token_of_its_own() {
         let mut client = rig.proxy.connect().await;
         let keys: Vec<String> = (0..GRANTS).map(|_| unique_key("trap6")).collect();
         for (number, key) in keys.iter().enumerate() {
-            let owner: &[&str] = if number % 2 == 0 { &[] } else { &["OWNER", "a:b"] };
+            let owner: &[&str] = if number % 2 == 0 { &[] } else { &["OWNER", "a:b", "TAKEOVER"] };
             client.send(&[&["RLOCK", key, "30000"], owner].concat()).await;
         }
         for (number, key) in keys.iter().enumerate() {

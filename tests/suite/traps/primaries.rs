@@ -22,7 +22,7 @@ async fn script_flush_during_operation_fails_nothing() {
             let keys: Vec<String> = (0..8).map(|_| unique_key("trap40")).collect();
             let take = async |client: &mut ByteClient| -> Vec<String> {
                 for key in &keys {
-                    client.send(&["RLOCK", key, LONGEST_TTL, "OWNER", "me"]).await;
+                    client.send(&["RLOCK", key, LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await;
                 }
                 client.read_replies(keys.len()).await.iter().map(|reply| granted(reply).token).collect()
             };
@@ -89,7 +89,7 @@ async fn key_of_another_type_is_refused_and_left_untouched() {
             server.command(&["RPUSH", &key, "an", "element"]).await;
         }
         assert!(proxy.command(&["RLOCK", &key, LONGEST_TTL]).await.is_null());
-        assert!(proxy.command(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me"]).await.is_null());
+        assert!(proxy.command(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await.is_null());
         assert!(proxy.command(&["REXTEND", &key, "token", LONGEST_TTL]).await.is_null());
         assert_eq!(proxy.command(&["RUNLOCK", &key, "token"]).await, Value::Integer(0));
         // On a minority of primaries, the key is outvoted and still left untouched.

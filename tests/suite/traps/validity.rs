@@ -219,8 +219,10 @@ async fn ttl_without_validity_after_drift_is_refused() {
         for ttl in too_small.chain(["-1".into(), i64::MIN.to_string(), "60001".into(), i64::MAX.to_string()]) {
             for (verb, command) in [("rlock", &["RLOCK", "job"][..]), ("rextend", &["REXTEND", "job", "token"])] {
                 let refused = client.call(&[command, &[&ttl]].concat()).await;
-                let expected = format!("ERR invalid expire time in '{verb}' command: {smallest} to 60000 milliseconds");
-                let advice = if ttl.parse().is_ok_and(|ttl: i64| ttl > 60_000) { RAISE_MAX_TTL } else { "" };
+                let is_too_long = ttl.parse().is_ok_and(|ttl: i64| ttl > 60_000);
+                let (code, advice) = if is_too_long { ("MAXTTL 60000", RAISE_MAX_TTL) } else { ("ERR", "") };
+                let expected =
+                    format!("{code} invalid expire time in '{verb}' command: {smallest} to 60000 milliseconds");
                 assert_eq!(refused, Value::error(expected + advice), "{ttl}");
             }
         }
@@ -274,7 +276,7 @@ async fn every_primary_keeps_the_record_for_the_requested_ttl() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
         let key = &unique_key("trap13");
-        let rlock = |ttl| ["RLOCK", key, ttl, "OWNER", "worker"];
+        let rlock = |ttl| ["RLOCK", key, ttl, "OWNER", "worker", "TAKEOVER"];
 
         let asked = Instant::now();
         let lock = granted(&client.call(&rlock("20000")).await);

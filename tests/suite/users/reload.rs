@@ -5,7 +5,7 @@ use crate::common::{SESSION_TTL, bind, bound, granted, no_primary_holds};
 
 /// Returns a configuration file in which the user `red` has these fields besides its name.
 fn red_with(fields: &str) -> String {
-    with_harness(&format!("  - {{name: red, {fields}}}\n"))
+    with_harness(&format!("  - {{name: red, relay: true, {fields}}}\n"))
 }
 
 #[tokio::test]
@@ -93,7 +93,8 @@ async fn users_can_be_introduced_and_removed_by_reloads() {
         let mut anonymous = site.connect().await;
         granted(&call(&mut anonymous, "RLOCK lock:red:a 60000 SESSION").await);
 
-        site.reload(&format!("users:\n  - {{name: default, nopass: true, lock: ['lock:red:*']}}{TEAMS}")).await;
+        site.reload(&format!("users:\n  - {{name: default, nopass: true, lock: ['lock:red:*'], relay: true}}{TEAMS}"))
+            .await;
         granted(&call(&mut anonymous, "RLOCK lock:red:b 60000").await);
         assert_eq!(call(&mut anonymous, "RLOCK lock:blue:a 60000").await, denied("default", "lock", "lock:blue:a"));
         let mut blue = site.log_in("blue").await;

@@ -23,7 +23,7 @@ const LOCK: Needs = Needs::OnKey("lock");
 /// The proxy's own commands. `KEY` stands for the key under test, and `OWN` for another that the user's patterns match.
 const COMMANDS: &[(&str, Needs)] = &[
     ("RLOCK KEY 60000", LOCK),
-    ("RLOCK KEY 60000 OWNER me", LOCK),
+    ("RLOCK KEY 60000 OWNER me TAKEOVER", LOCK),
     ("RLOCK KEY 60000 WAIT 60000", LOCK),
     ("RLOCK KEY 60000 FENCE", LOCK),
     ("RLOCK KEY 60000 SHARED", LOCK),
@@ -98,7 +98,7 @@ fn users() -> Vec<String> {
 fn entries() -> String {
     let mut text = String::new();
     for user in users() {
-        let _ = writeln!(text, "  - name: {user}\n    password: {PASSWORD}");
+        let _ = writeln!(text, "  - name: {user}\n    password: {PASSWORD}\n    relay: true");
         for right in user.split('-').skip(1) {
             let _ = writeln!(text, "    {right}: {}", if right == "admin" { "true" } else { "['lock:in:*']" });
         }
@@ -182,14 +182,14 @@ fn table_has_every_lock_command() {
 async fn token_or_owner_is_useless_without_the_right() {
     let site = Site::start(Mode::Relaying, TEAMS).await;
     let (mut red, mut blue) = (site.log_in("red").await, site.log_in("blue").await);
-    let token = granted(&call(&mut red, "RLOCK lock:red:job 60000 OWNER me").await).token;
+    let token = granted(&call(&mut red, "RLOCK lock:red:job 60000 OWNER me TAKEOVER").await).token;
     every_primary_holds(&site.primaries, "lock:red:job", &token).await;
     for line in [
         format!("RUNLOCK lock:red:job {token}"),
         format!("RMUNLOCK 1 lock:red:job {token}"),
         format!("REXTEND lock:red:job {token} 1000"),
         format!("DELIFEQ lock:red:job {token}"),
-        "RLOCK lock:red:job 60000 OWNER me".to_owned(),
+        "RLOCK lock:red:job 60000 OWNER me TAKEOVER".to_owned(),
     ] {
         assert_eq!(call(&mut blue, &line).await, denied("blue", "lock", "lock:red:job"), "{line}");
     }

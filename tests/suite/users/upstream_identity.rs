@@ -34,7 +34,8 @@ async fn site(rights: &str) -> (Proxy, Fleet) {
     let fleet = Fleet::start(Kind::Redis, 2).await;
     let user = format!("ACL SETUSER app on >secret ~lock:* &* {rights}");
     assert_eq!(fleet[1].command(&user.split(' ').collect::<Vec<_>>()).await, Value::ok());
-    let users = "[{name: team, password: hidden, lock: ['*']}, {name: default, password: hidden, lock: ['*']}]";
+    let users = "[{name: team, password: hidden, lock: ['*'], relay: true}, \
+                 {name: default, password: hidden, lock: ['*'], relay: true}]";
     let options = patient([fleet[0].address()]).set("users", users).known_password("hidden").set("adopt", "lock:*");
     (start(options.set("upstream", format!("redis://app:secret@{}", fleet[1].address()))).await, fleet)
 }

@@ -137,7 +137,7 @@ async fn waiter_limits_are_enforced() {
     let mut watch = Watch::on(&proxy).await;
     let (one, other) = (unique_key("room"), unique_key("room"));
     let mut holder = proxy.connect().await;
-    let held = granted(&holder.call(&["RLOCK", &one, LONGEST_TTL, "OWNER", "me"]).await);
+    let held = granted(&holder.call(&["RLOCK", &one, LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await);
     granted(&holder.call(&["RLOCK", &other, LONGEST_TTL]).await);
     let _first = queued(&proxy, &mut watch, 0, &one, &[]).await;
     let second = queued(&proxy, &mut watch, 1, &one, &[]).await;
@@ -149,7 +149,9 @@ async fn waiter_limits_are_enforced() {
     assert_eq!(client.call(&["RLOCK", &other, LONGEST_TTL, "WAIT", LONG]).await, full);
     assert_eq!(watch.counter("errors_limit").await, 2);
     // Neither a take-over by the owner nor a request without WAIT needs a queue slot.
-    assert!(Lock::of(&client.call(&["RLOCK", &one, LONGEST_TTL, "WAIT", LONG, "OWNER", "me"]).await).is_some());
+    assert!(
+        Lock::of(&client.call(&["RLOCK", &one, LONGEST_TTL, "WAIT", LONG, "OWNER", "me", "TAKEOVER"]).await).is_some()
+    );
     assert!(client.call(&["RLOCK", &one, LONGEST_TTL]).await.is_null());
     assert_eq!(client.call(&["RUNLOCK", &one, &held.token]).await, Value::Integer(0));
     drop(second);

@@ -92,14 +92,14 @@ async fn rmlock_owner_takes_over_past_the_queues() {
     let pair = Pair::start(Kind::any()).await;
     let [mut watch, _] = pair.watches().await;
     let keys = [unique_key("own"), unique_key("own")];
-    let command = ["RMLOCK", "2", &keys[0], &keys[1], LONGEST_TTL, "OWNER", "me"];
+    let command = ["RMLOCK", "2", &keys[0], &keys[1], LONGEST_TTL, "OWNER", "me", "TAKEOVER"];
     let mut owner = pair.proxies[0].connect().await;
     let first = granted(&owner.call(&command).await);
     let mut waiting = queued(&pair.proxies[0], &mut watch, 0, &keys[1], &[]).await;
     let second = granted(&owner.call(&command).await);
     let third = granted(&owner.call(&[&command[..], &["WAIT", LONG]].concat()).await);
     assert!(first.token != second.token && second.token != third.token);
-    let stranger = ["RMLOCK", "2", &keys[0], &keys[1], LONGEST_TTL, "OWNER", "you"];
+    let stranger = ["RMLOCK", "2", &keys[0], &keys[1], LONGEST_TTL, "OWNER", "you", "TAKEOVER"];
     assert!(pair.proxies[0].command(&stranger).await.is_null());
     assert_eq!(owner.call(&["RMUNLOCK", "2", &keys[0], &keys[1], &third.token]).await, Value::Integer(2));
     assert!(Lock::of(&waiting.read_reply().await).is_some());

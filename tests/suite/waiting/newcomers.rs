@@ -80,17 +80,18 @@ async fn owner_takes_over_its_lock_past_the_queue() {
         let [mut watch, _] = pair.watches().await;
         let key = unique_key("own");
         let mut owner = pair.proxies[0].connect().await;
-        let first = granted(&owner.call(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me"]).await);
+        let first = granted(&owner.call(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await);
         let mut waiting = queued(&pair.proxies[0], &mut watch, 0, &key, &[]).await;
 
-        let second = granted(&owner.call(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me"]).await);
-        let third = granted(&owner.call(&["RLOCK", &key, LONGEST_TTL, "WAIT", LONG, "OWNER", "me"]).await);
+        let second = granted(&owner.call(&["RLOCK", &key, LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await);
+        let third = granted(&owner.call(&["RLOCK", &key, LONGEST_TTL, "WAIT", LONG, "OWNER", "me", "TAKEOVER"]).await);
         assert!(first.token != second.token && second.token != third.token);
         assert_eq!(watch.counter("rlock_taken_over").await, 2);
         // A different owner name gets no priority, with or without WAIT.
-        let other = pair.proxies[0].command(&["RLOCK", &key, LONGEST_TTL, "OWNER", "you"]).await;
+        let other = pair.proxies[0].command(&["RLOCK", &key, LONGEST_TTL, "OWNER", "you", "TAKEOVER"]).await;
         assert!(other.is_null(), "{other:?}");
-        let other = pair.proxies[0].command(&["RLOCK", &key, LONGEST_TTL, "WAIT", "50", "OWNER", "you"]).await;
+        let other =
+            pair.proxies[0].command(&["RLOCK", &key, LONGEST_TTL, "WAIT", "50", "OWNER", "you", "TAKEOVER"]).await;
         assert!(other.is_null(), "{other:?}");
 
         assert_eq!(owner.call(&["RUNLOCK", &key, &first.token]).await, Value::Integer(0));
@@ -106,7 +107,7 @@ async fn owner_that_is_no_holder_does_not_jump_the_queue() {
     let _waiting = queued(&proxy, &mut watch, 0, "job", &[]).await;
     let mut client = proxy.connect().await;
     for _ in 0..5 {
-        assert!(client.call(&["RLOCK", "job", LONGEST_TTL, "OWNER", "me"]).await.is_null());
+        assert!(client.call(&["RLOCK", "job", LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await.is_null());
     }
     // Each of the five checks needs replies from only two of the three primaries.
     let looks = async || nodes.iter().map(|node| node.commands_named("GET").len()).sum::<usize>() >= 10;
@@ -123,7 +124,7 @@ async fn owner_gets_noquorum_when_its_lock_cannot_be_checked() {
     let mut watch = Watch::on(&proxy).await;
     let _waiting = queued(&proxy, &mut watch, 0, "job", &[]).await;
     nodes.iter().take(2).for_each(|node| node.on("GET", Action::error("LOADING Redis is loading")));
-    let reply = proxy.command(&["RLOCK", "job", LONGEST_TTL, "OWNER", "me"]).await;
+    let reply = proxy.command(&["RLOCK", "job", LONGEST_TTL, "OWNER", "me", "TAKEOVER"]).await;
     assert_eq!(reasons(&reply).1.iter().filter(|(_, reason)| reason == "loading").count(), 2, "{reply:?}");
 }
 

@@ -54,13 +54,22 @@ impl ProxyOptions {
     /// has used before can vote immediately.
     pub fn new<A: Into<String>>(primaries: impl IntoIterator<Item = A>) -> Self {
         let options = Self { primaries: primaries.into_iter().map(Into::into).collect(), ..Self::default() };
-        options.set("new_set", "at_once")
+        let has_credentials = options.primaries.iter().any(|it| has_credential(it));
+        options.set("new_set", "at_once").lending_if(has_credentials)
+    }
+
+    /// Lets the harness's anonymous clients use primaries that the proxy reaches with a credential.
+    fn lending_if(self, has_credentials: bool) -> Self {
+        if has_credentials { self.set("auth.allow_anonymous", true) } else { self }
     }
 
     /// Like `new`, returns options for starting a proxy. Its primaries are hash slots of the Redis Cluster that has
     /// nodes at these seed addresses.
     pub fn cluster<A: Into<String>>(seeds: impl IntoIterator<Item = A>) -> Self {
-        seeds.into_iter().fold(Self::new::<A>([]), |options, seed| options.argument("--cluster").argument(seed))
+        seeds.into_iter().fold(Self::new::<A>([]), |options, seed| {
+            let seed = seed.into();
+            options.lending_if(has_credential(&seed)).argument("--cluster").argument(seed)
+        })
     }
 
     /// Adds `--set key=value`, replacing any previous value for the key.
@@ -374,6 +383,10 @@ async fn launch(binary: &Path, port: u16, options: &ProxyOptions) -> Option<(Pro
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Some((process, log))
+}
+
+fn has_credential(address: &str) -> bool {
+    ["@", "password", "cert_file", "unix:"].iter().any(|sign| address.contains(sign))
 }
 
 async fn answers(port: u16, options: &ProxyOptions) -> bool {

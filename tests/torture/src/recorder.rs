@@ -124,6 +124,7 @@ impl Recorder {
         }
         if let Some(owner) = acquire_options.owner {
             command.extend(words(&["OWNER", owner]));
+            command.extend((acquire_options.concurrency != Concurrency::Readers).then(|| "TAKEOVER".to_owned()));
         }
         if acquire_options.concurrency == Concurrency::Permits {
             command.extend(words(&["PERMITS", PERMITS]));

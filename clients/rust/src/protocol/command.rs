@@ -10,14 +10,14 @@ use crate::Lock;
 /// A request to a proxy. It has no `Debug`, since a token is a secret.
 #[derive(Clone, Copy)]
 pub enum Command<'a> {
-    /// `RLOCK` or `RMLOCK`, with `WAIT` unless `wait` is zero. An owner that `is_new` holds no permit, which spares the
-    /// proxy the search for one.
+    /// `RLOCK` or `RMLOCK`, with `WAIT` unless `wait` is zero. It takes over what `owner` holds, except that an owner
+    /// that `is_new` spares the proxy the search for a permit.
     Lock { lock: &'a Lock, owner: &'a str, is_new: bool, wait: Duration },
     /// `REXTEND` or `RMEXTEND`. `within` must not be after the end of the validity.
     Extend { lock: &'a Lock, token: &'a str, ttl: Duration, within: Option<Moment> },
     /// `RUNLOCK` or `RMUNLOCK`.
     Unlock { lock: &'a Lock, token: &'a str },
-    /// `RINSPECT`, for a lock that is no semaphore.
+    /// `RINSPECT`.
     Inspect { key: &'a str },
 }
 
@@ -36,19 +36,24 @@ impl Command<'_> {
             Self::Lock { lock, owner, is_new, wait } => on_keys(&mut cmd, ["RLOCK", "RMLOCK"], lock)
                 .arg(millis(lock.ttl))
                 .arg(("OWNER", owner))
+                .arg(takes_over(lock, is_new).then_some("TAKEOVER"))
                 .arg(lock.is_fenced.then_some("FENCE"))
                 .arg(lock.is_shared.then_some("SHARED"))
-                .arg(lock.permits.map(|total| ("PERMITS", total, is_new.then_some("NEW"))))
+                .arg(lock.permits.map(|total| ("PERMITS", total)))
                 .arg((!wait.is_zero()).then(|| ("WAIT", millis(wait).max(1)))),
             Self::Extend { lock, token, ttl, within } => on_keys(&mut cmd, ["REXTEND", "RMEXTEND"], lock)
                 .arg(token)
                 .arg(millis(ttl))
                 .arg(within.map(|end| ("WITHIN", millis(end.remaining())))),
             Self::Unlock { lock, token } => on_keys(&mut cmd, ["RUNLOCK", "RMUNLOCK"], lock).arg(token),
-            Self::Inspect { key } => cmd.arg("RINSPECT").arg(key).arg("NOPERMITS"),
+            Self::Inspect { key } => cmd.arg("RINSPECT").arg(key),
         };
         cmd
     }
+}
+
+fn takes_over(lock: &Lock, is_new: bool) -> bool {
+    if lock.permits.is_some() { !is_new } else { !lock.is_shared }
 }
 
 fn on_keys<'a>(cmd: &'a mut Cmd, [for_one, for_several]: [&str; 2], lock: &Lock) -> &'a mut Cmd {

@@ -91,16 +91,22 @@ impl RequestError {
     /// Returns the proxy's `max_wait_ms`, if the request has exceeded it.
     pub(crate) fn max_wait(&self) -> Option<Duration> {
         let Self::Reply(text) = self else { return None };
-        let (_, rest) = text.split_once("timeout is out of range: at most ")?;
-        let millis = rest.split(' ').next()?.parse().ok()?;
-        (millis > 0).then(|| Duration::from_millis(millis))
+        limit_in(text, "MAXWAIT").filter(|limit| !limit.is_zero())
     }
 
     /// Returns the caller's error, if this one is known to be permanent.
     pub(crate) fn permanent(&self) -> Option<Error> {
         const DENIED: &[&str] = &["NOPERM", "DENIED", "ERR unknown command"];
-        const INVALID: &[&str] =
-            &["ERR invalid", "ERR key is", "ERR names beginning", "ERR value is", "ERR wrong number", "ERR syntax"];
+        const INVALID: &[&str] = &[
+            "MAXTTL",
+            "MAXWAIT",
+            "ERR invalid",
+            "ERR key is",
+            "ERR names beginning",
+            "ERR value is",
+            "ERR wrong number",
+            "ERR syntax",
+        ];
 
         if self.is_refusal() || self.starts_with(DENIED) {
             return Some(Error::Denied(self.to_string()));
@@ -119,6 +125,13 @@ impl RequestError {
     fn starts_with(&self, prefixes: &[&str]) -> bool {
         matches!(self, Self::Reply(text) if prefixes.iter().any(|prefix| text.starts_with(prefix)))
     }
+}
+
+/// Returns the limit that follows `code` in an error reply, if the reply has that code.
+pub fn limit_in(reply: &str, code: &str) -> Option<Duration> {
+    let mut words = reply.split(' ');
+    words.next().filter(|first| *first == code)?;
+    words.next()?.parse().ok().map(Duration::from_millis)
 }
 
 #[cfg(test)]
@@ -144,7 +157,7 @@ mod tests {
 
         let invalid = "ERR invalid expire time in 'rlock' command: 4 to 60000 milliseconds";
         assert_eq!(reply(invalid).permanent(), Some(Error::Invalid(invalid.to_owned())));
-        let too_long = reply("ERR timeout is out of range: at most 3600000 milliseconds");
+        let too_long = reply("MAXWAIT 3600000 in any words");
         assert_eq!(too_long.max_wait(), Some(Duration::from_secs(3_600)));
     }
 }

@@ -10,7 +10,7 @@ pub enum Access {
     Permit(Permits),
 }
 
-/// What a line waits for. A lock and the semaphore of the same name never conflict, so each has its own.
+/// What a line waits for. A lock and the semaphore of the same name each have their own, with no order between them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
     pub resource: Resource,
@@ -18,7 +18,7 @@ pub struct Name {
 }
 
 impl Access {
-    /// Whether two requests for one key compete.
+    /// Whether two requests for one key compete in a line.
     pub fn conflicts_with(self, other: Self) -> bool {
         let are_readers = self == Self::Shared && other == Self::Shared;
         self.is_permit() == other.is_permit() && !are_readers
@@ -49,12 +49,8 @@ impl From<LockKind> for Access {
 }
 
 impl Name {
-    /// Returns the line that waits for the record with this key.
-    pub fn of_record(key: &Resource) -> Self {
-        Self { resource: key.client_name().into_owned(), is_semaphore: key.is_permit() }
-    }
-
-    pub(super) fn both(resource: &Resource) -> [Self; 2] {
+    /// Returns the two lines of a name. A release may open either.
+    pub fn both(resource: &Resource) -> [Self; 2] {
         [false, true].map(|is_semaphore| Self { resource: resource.clone(), is_semaphore })
     }
 }

@@ -19,7 +19,7 @@ use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
 use crate::lock::{
     AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, KeyState, Moment, NodeId,
-    Quorum, Race, RaceStep, Readers, ReadersVote, Resource, Rival, Survey, Token, Validity,
+    Permits, Quorum, Race, RaceStep, Readers, ReadersVote, Resource, Rival, Sharer, Survey, Token, Validity,
 };
 use crate::primary::{NoticeKind, SingleRound, Voters};
 
@@ -99,7 +99,7 @@ impl Coordinator {
         if verdict == AcquireVerdict::Held {
             let has_several = !attempt.more_keys.is_empty();
             attempt.keys().for_each(|key| key.round.hint_if_stored(&self.hints, hash_key(&key.resource, has_several)));
-            // Only a key of another type refuses a reader in that way.
+            // Only a key of another type, or a semaphore, refuses a reader in that way.
             let is_proven = round.holder().map_or(attempt.token.is_shared(), |record| self.is_granted(&record));
             if is_proven || self.rules.limits_attempts() {
                 return Decided::Held;
@@ -275,7 +275,7 @@ impl Coordinator {
 
     /// Likewise, and the earlier reads of `contest` may show that a record is lasting.
     pub(crate) async fn is_taken_in(&self, contest: &mut Contest, request: &AcquireRequest) -> bool {
-        let is_taken = if request.owner.as_ref().is_some_and(|owner| !owner.takes_over()) {
+        let is_taken = if request.owner.as_ref().is_some_and(|owner| !owner.is_name()) {
             // As on one server, only a holder refuses lock code.
             let is_holder = |record: &[u8]| self.is_granted(record) && !AdoptedRecord::marks_release(record);
             let read = self.read_records(request.resource(), agree, Voters::Sound);
@@ -359,8 +359,13 @@ impl Coordinator {
             let is_shared = |found: &Found| matches!(found, Found::Rival(it) if it.id == anonymous);
             let members = found.iter().filter(|it| is_shared(it)).count();
             // After a first split, a further round trip would only delay the favourite.
-            let needs_lists = members >= survey.quorum.needed() || members > 0 && !before.is_empty();
-            let lists = if needs_lists { self.reader_lists(resource, Voters::Sound).await.0 } else { Vec::new() };
+            let semaphore = request.kind.permits();
+            let needs_lists =
+                members >= survey.quorum.needed() || members > 0 && (!before.is_empty() || semaphore.is_some());
+            let mut lists = if needs_lists { self.reader_lists(resource, Voters::Sound).await.0 } else { Vec::new() };
+            if let Some(size) = semaphore {
+                ignore_entries(size, &mut lists, found);
+            }
             let Readers { longest, count } = Readers::of(&lists, survey.quorum);
             if longest.is_empty() && count > 0 {
                 // They are too many to list.
@@ -427,6 +432,18 @@ impl Coordinator {
             order.rotate_left(by.unwrap_or(0));
         }
         order
+    }
+}
+
+/// Leaves out the members that have entries of a semaphore of this `size`, which are no rivals of its permits.
+fn ignore_entries(size: Permits, lists: &mut [ReadersVote], found: &mut [Found; PRIMARIES]) {
+    for (list, found) in lists.iter_mut().zip(found) {
+        if let ReadersVote::Readers(_, members) = list
+            && members.first().is_some_and(|(member, _)| Sharer::of(member).agrees_with(size.into()))
+        {
+            *list = ReadersVote::Readers(0, Vec::new());
+            *found = Found::Compatible;
+        }
     }
 }
 

@@ -4,9 +4,12 @@
 //! so that concurrent attempts rarely collide. A client that loses a permit reads again, and tries another. If the last
 //! read showed the semaphore mostly free, the attempt skips the read and tries a random permit first (`hints`).
 //!
-//! An owner that retries gets the permit that it already holds. Two concurrent attempts of one owner through different
+//! A primary refuses a permit if the name has [another kind of holder](crate::lock::Sharer). The request then reads the name, and is
+//! refused if that holder is not just an attempt.
+//!
+//! With `TAKEOVER`, an owner gets the permit that it already holds. Two concurrent attempts of one owner through different
 //! proxies could each find a different free permit, so an owner's attempts are serialized: each holds an internal lock,
-//! the owner's *turn*, for a few round trips. `NEW` dispenses with both.
+//! the owner's *turn*, for a few round trips.
 //!
 //! A lock may have about a thousand permits, and reading them must not delay other clients. They are therefore read in
 //! ranges, and full scans run for one client at a time.
@@ -167,12 +170,12 @@ impl Coordinator {
                 self.hints.note_free(&permit.resources);
             }
             let decided = self.contend_for_permit(&permit, is_first, client).await;
-            if matches!(decided, Decided::Granted(_)) && seen.stays_mostly_free() {
+            if matches!(decided, Some(Decided::Granted(_))) && seen.stays_mostly_free() {
                 mostly_free.insert(semaphore);
             } else {
                 mostly_free.remove(semaphore);
             }
-            if !matches!(decided, Decided::Held) {
+            if let Some(decided) = decided {
                 return ControlFlow::Break(decided);
             }
 
@@ -247,33 +250,46 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Attempts one permit until the race for it is settled.
+    /// Attempts one permit until the race for it is settled. Returns `None` if a rival has it, so that another permit is
+    /// worth a try.
     async fn contend_for_permit(
         self: &Arc<Self>,
         permit: &AcquireRequest,
         mut is_first: bool,
         client: &ClientPresence,
-    ) -> Decided {
+    ) -> Option<Decided> {
+        let unless_taken = |decided| Some(decided).filter(|it| !matches!(it, Decided::Held));
         if self.reads_first(permit)
             && !self.meets_race(permit, client)
             && (Box::pin(self.is_taken(permit)).await || !is_first && client.has_left())
         {
-            return Decided::Held;
+            return None;
         }
         let mut contest = Contest::new(self.clock.now());
         if self.meets_race(permit, client) {
             is_first = false;
             if let Some(settled) = Box::pin(self.follow(&mut contest, permit, client)).await {
-                return settled;
+                return unless_taken(settled);
             }
         }
 
+        let mut for_name = None;
         loop {
             let options = AttemptOptions { is_first: std::mem::take(&mut is_first), wants_ttl: false };
-            let decided = self.decide_late(self.start_attempt(permit, options), client).await;
-            let Decided::Split(rounds) = &decided else { return decided };
+            let attempt = self.start_attempt(permit, options);
+            let round = Arc::clone(&attempt.key.round);
+            let decided = self.decide_late(attempt, client).await;
+
+            if matches!(decided, Decided::Held | Decided::Split(_)) && round.saw_readers() {
+                let for_name = for_name.get_or_insert_with(|| Box::new(Contest::new(round.window.started)));
+                if Box::pin(self.is_taken_in(for_name, &name_request(permit))).await {
+                    return Some(Decided::Held);
+                }
+            }
+
+            let Decided::Split(rounds) = &decided else { return unless_taken(decided) };
             if let Some(settled) = Box::pin(self.settle(&mut contest, permit, rounds, client)).await {
-                return settled;
+                return unless_taken(settled);
             }
         }
     }
@@ -372,18 +388,17 @@ impl Coordinator {
         })
     }
 
-    /// Reads every permit that a semaphore named `resource` could have, and returns the number and the holder's token
-    /// of each one that is held.
+    /// Reads these `permits` of a semaphore, and returns the number and the holder's token of each one that is held.
     pub(crate) async fn held_permits(
         &self,
-        resource: &Resource,
+        (resource, permits): (&Resource, Permits),
         client: &ClientPresence,
         voters: Voters,
     ) -> Result<Vec<(u16, Bytes)>, NoQuorum> {
         let _turn = client.lock_permit_scan().await;
         let mut next_scan = self.permit_scans.lock().await;
         let mut held = Vec::new();
-        for numbers in Permits::MAX.parts(0) {
+        for numbers in permits.parts(0) {
             sleep_until(*next_scan).await;
             let seen =
                 self.read_permits(resource, numbers, self.rules.node_timeout, ReadUntil::Settled(voters)).await?;
@@ -450,6 +465,13 @@ fn permit_request(request: &AcquireRequest, number: u16) -> AcquireRequest {
     AcquireRequest {
         resources: Resources::One(request.resource().permit(number)),
         kind: LockKind::Exclusive,
+        semaphore: request.kind.permits(),
         ..request.clone()
     }
+}
+
+/// Returns the request with which to read the semaphore's own name. Its owner takes nothing over there.
+fn name_request(permit: &AcquireRequest) -> AcquireRequest {
+    let kind = permit.semaphore.map_or(LockKind::Exclusive, LockKind::Semaphore);
+    AcquireRequest { kind, ..AcquireRequest::plain(permit.resource().client_name().into_owned(), permit.ttl) }
 }

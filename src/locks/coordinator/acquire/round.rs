@@ -248,7 +248,7 @@ impl AcquireRound {
         self.state.with(|state| state.core.granted())
     }
 
-    /// Returns whether any primary reported a shared lock.
+    /// Returns whether any primary reported a shared lock or, to a permit, another kind of holder.
     pub(crate) fn saw_readers(&self) -> bool {
         self.state.with(|state| state.core.saw_readers())
     }
@@ -367,7 +367,9 @@ impl AcquireState {
         let is_plain = self.core.taken_over().is_empty();
         let refused = if is_plain { self.core.never_set().intersection(self.core.answered()) } else { NodeSet::EMPTY };
         let origin = Origin { started: round.window.started, quorum: round.quorum, refused };
+        let window = round.window;
         Some(Box::new(move || {
+            lock.remember(window);
             if !refused.is_empty() {
                 lock.clone().clear_obstruction(refused);
             }

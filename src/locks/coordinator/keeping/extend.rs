@@ -1,7 +1,8 @@
 //! Extends a lock, for REXTEND, RMEXTEND and the renewal of a session lock.
 //!
 //! An extension may have a *deadline*. A late success is as good as an early one, so it then waits and retries until that
-//! time instead of `node_timeout_ms`. Only a deadline that is the end of the holder's validity permits a reclaim.
+//! time instead of `node_timeout_ms`. Only a deadline that is the end of the holder's validity permits a reclaim. A rescue
+//! needs that too, unless this proxy [remembers](super::validities) the validity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -173,15 +174,16 @@ impl Count for Extending {
 
         let reclaimable = if mem::take(&mut self.should_reclaim) { self.votes.reclaimable() } else { NodeSet::EMPTY };
         let missing = self.missing;
-        let ttl = self.window.ttl;
+        let window = self.window;
         if !self.is_extended || reclaimable.is_empty() && missing.is_empty() {
             return None;
         }
         // Only one repair is started.
         let lock = if missing.is_empty() { self.lock.clone() } else { self.lock.take() }?;
         Some(Box::new(move || {
-            lock.reclaim(reclaimable, ttl);
+            lock.reclaim(reclaimable, window.ttl);
             if !missing.is_empty() {
+                lock.remember(window);
                 lock.repair(missing, None);
             }
         }))
@@ -202,10 +204,10 @@ impl SingleRound<Extending> {
         self.answer(|extending| extending.verdict().unwrap_or(ExtendVerdict::NoQuorum))
     }
 
-    /// Starts a rescue if the members that have answered disagree, and returns whether they do.
+    /// Starts a rescue if the members that have answered disagree, and the lock is known to be valid. Returns whether so.
     fn rescue_if_split(&self) -> bool {
         let lock = self.with(|extending| extending.lock.as_ref().filter(|_| extending.votes.is_split()).cloned());
-        lock.map(Repairable::rescue).is_some()
+        lock.is_some_and(|lock| lock.rescue_if_valid(self.with(|extending| extending.deadline)))
     }
 
     /// The same while a vote is outstanding. A short lock would end before its rescue, which could only delay that vote.

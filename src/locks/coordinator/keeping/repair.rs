@@ -4,7 +4,8 @@
 //! last thing that the task does is to read the lock again, and to delete its copies if that proves that a release through
 //! another proxy has overtaken them. A release through this proxy cancels the repair, or is queued after its write.
 //!
-//! A renewal on which the members disagree starts a rescue, which takes the place of a repair in progress.
+//! A renewal on which the members disagree starts a rescue, if its lock is [known to be valid](super::validities). That takes
+//! the place of a repair in progress.
 //!
 //! A repair starts 100 ms after a grant that missed a primary, so a lock that is released sooner costs no request. It
 //! waits for any refill to end, and never replaces another holder's record. The granting proxy skips the wait for
@@ -16,7 +17,7 @@
 //! A race's winner has A and B, since C had a rival's attempt. If B fails before the repair, only A has the record. A
 //! release that missed A looks the same, but only after a second failure. So a lock is taken to be held if a member has
 //! its record and no quorum lacks it. A release then deletes it, leaves tombstones, and answers that it was held. A
-//! renewal starts a rescue, and then needs an ordinary quorum. A rival is refused once the record is lasting.
+//! valid lock's renewal starts a rescue, and then needs an ordinary quorum. A rival is refused once the record is lasting.
 //! `minority_decisions` counts the releases and the refusals of adopted locks that rest on this rule.
 
 use std::collections::HashMap;
@@ -31,8 +32,9 @@ use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh64::xxh64;
 
 use super::Keeping;
+use super::validities::Validities;
 use crate::coordinator::deletes::WakeWaiters;
-use crate::coordinator::{ClientPresence, Coordinator};
+use crate::coordinator::{ClientPresence, Coordinator, ValidityWindow};
 use crate::limits::{
     ADMISSION_QUEUE_MIN, BULK_REPAIRS, REPAIR_DELAY, REPAIR_RELEASES, REPAIR_RETRY_TIME, REPAIRS, RESCUE_TIME,
 };
@@ -60,6 +62,7 @@ pub(crate) struct Repairs {
     count: AtomicUsize,
     numbers: AtomicU64,
     released: Released,
+    validities: Validities,
     /// All repairs share the primaries with the clients as if they were one more client.
     presence: ClientPresence,
     turns: Turns,
@@ -99,12 +102,20 @@ impl Default for Released {
 
 impl Released {
     /// Returns a lock's slot, and the hash that marks it as released.
-    fn entry(&self, resource: &Resource, token: &Token) -> (&AtomicU32, u32) {
-        // The locks of one RMLOCK share their token.
-        let seed = Token::grant_in(token.as_bytes()).last_chunk().copied().map_or(0, u64::from_le_bytes);
-        let hash = xxh64(resource.as_bytes(), seed);
+    fn entry(&self, hash: u64) -> (&AtomicU32, u32) {
         (&self.0[(hash >> 32) as usize % REPAIR_RELEASES], (hash & 0xffff_ffff) as u32)
     }
+
+    fn contains(&self, hash: u64) -> bool {
+        let (slot, mark) = self.entry(hash);
+        slot.load(Ordering::Relaxed) == mark
+    }
+}
+
+fn hash_of(resource: &Resource, token: &Token) -> u64 {
+    // The locks of one RMLOCK share their token.
+    let seed = Token::grant_in(token.as_bytes()).last_chunk().copied().map_or(0, u64::from_le_bytes);
+    xxh64(resource.as_bytes(), seed)
 }
 
 /// A lock's key, and the part of its record that never changes.
@@ -116,20 +127,23 @@ pub(super) fn name(resource: &Resource, token: &Token) -> Name {
 
 impl Coordinator {
     pub(crate) fn note_own_grant(&self, resource: &Resource, token: &Token) {
-        let (slot, hash) = self.keeping.repairs.released.entry(resource, token);
+        let (slot, hash) = self.keeping.repairs.released.entry(hash_of(resource, token));
         slot.store(!hash, Ordering::Relaxed);
     }
 
     /// Whether this proxy has recently granted the lock, and has not released it.
     pub(crate) fn is_own_grant(&self, resource: &Resource, token: &Token) -> bool {
-        let (slot, hash) = self.keeping.repairs.released.entry(resource, token);
+        let (slot, hash) = self.keeping.repairs.released.entry(hash_of(resource, token));
         slot.load(Ordering::Relaxed) == !hash
     }
 
     /// Must be called before a release is submitted.
     pub(crate) fn cancel_repair(&self, resource: &Resource, token: &Token) {
-        let (slot, hash) = self.keeping.repairs.released.entry(resource, token);
-        slot.store(hash, Ordering::Relaxed);
+        let hash = hash_of(resource, token);
+        let (slot, mark) = self.keeping.repairs.released.entry(hash);
+        slot.store(mark, Ordering::Relaxed);
+        self.keeping.repairs.validities.remove(hash);
+
         if self.keeping.repairs.count.load(Ordering::SeqCst) > 0 {
             self.keeping.repairs.with(|running| running.remove(&name(resource, token)));
         }
@@ -170,8 +184,7 @@ impl Repairable {
     /// Starts a repair, unless one is running or none of the primaries on which the record is `missing` could take it.
     pub(crate) fn repair(self, missing: NodeSet, origin: Option<Origin>) {
         let Coordinator { nodes, keeping: Keeping { repairs, .. }, .. } = &*self.coordinator;
-        let (slot, hash) = repairs.released.entry(&self.resource, &self.token);
-        let is_released = origin.is_some() && slot.load(Ordering::Relaxed) == hash;
+        let is_released = origin.is_some() && repairs.released.contains(hash_of(&self.resource, &self.token));
         // A refill copies the locks that are older than it, but may miss a new one.
         let is_needed = |node: NodeId| {
             let node = &nodes[node.index()];
@@ -185,8 +198,32 @@ impl Repairable {
     /// Starts a rescue, unless one is running. Only a client's use of the lock or an operator's request justifies that,
     /// since a release that has missed a member leaves the same records.
     pub(crate) fn rescue(self) {
+        self.rescue_until(Moment::END);
+    }
+
+    /// Like `rescue`, for a renewal. `deadline` is the end of the validity that it shows, if any. Returns false if the
+    /// lock is not known to be valid.
+    pub(super) fn rescue_if_valid(self, deadline: Option<Moment>) -> bool {
+        let Self { coordinator, resource, token } = &self;
+        let remembered = coordinator.keeping.repairs.validities.get(hash_of(resource, token));
+        let valid_until = deadline.max(remembered).filter(|until| coordinator.clock.now() < *until);
+        valid_until.map(|until| self.rescue_until(until)).is_some()
+    }
+
+    /// Remembers the validity of a grant or a renewal that some member has missed.
+    pub(crate) fn remember(&self, window: ValidityWindow) {
+        let Coordinator { clock, keeping: Keeping { repairs, .. }, .. } = &*self.coordinator;
+        let now = clock.now();
+        let hash = hash_of(&self.resource, &self.token);
+
+        if let Some(validity) = window.validity(now).filter(|_| !repairs.released.contains(hash)) {
+            repairs.validities.insert(hash, now.after(Duration::from_millis(validity.as_millis())), now);
+        }
+    }
+
+    fn rescue_until(self, until: Moment) {
         if self.coordinator.nodes.iter().any(|node| node.takes_repairs()) {
-            self.start(Occasion::Rescue);
+            self.start(Occasion::Rescue(until));
         }
     }
 
@@ -195,7 +232,7 @@ impl Repairable {
         let repairs = &coordinator.keeping.repairs;
         let name = name(&self.resource, &self.token);
         let number = repairs.numbers.fetch_add(1, Ordering::Relaxed);
-        let is_rescuing = matches!(occasion, Occasion::Rescue);
+        let is_rescuing = matches!(occasion, Occasion::Rescue(_));
 
         let is_registered = repairs.with(|running| {
             let may_start =
@@ -312,7 +349,8 @@ enum Occasion {
     Grant(Origin),
     /// It has found the record missing on these members.
     Renewal(NodeSet),
-    Rescue,
+    /// It writes nothing after this time.
+    Rescue(Moment),
 }
 
 /// One lock's repair, which is registered until it is cancelled or dropped.
@@ -334,7 +372,7 @@ impl Repair {
         if self.is_wanted() {
             match self.occasion {
                 Occasion::Renewal(missing) => self.lock.take_bulk_turn(missing).await,
-                Occasion::Grant(_) | Occasion::Rescue => self.lock.take_turn().await,
+                Occasion::Grant(_) | Occasion::Rescue(_) => self.lock.take_turn().await,
             }
             // Boxed, since most locks are released by now.
             Box::pin(self.restore_everywhere()).await;
@@ -347,7 +385,7 @@ impl Repair {
             Occasion::Grant(_) => REPAIR_RETRY_TIME,
             // The next renewal is the retry.
             Occasion::Renewal(_) => Duration::ZERO,
-            Occasion::Rescue => RESCUE_TIME,
+            Occasion::Rescue(_) => RESCUE_TIME,
         });
         let mut written = NodeSet::EMPTY;
         let mut copies = Vec::new();
@@ -369,7 +407,7 @@ impl Repair {
             }
 
             let is_complete = !found.is_obstructed() && found.vacant().without(written).is_empty();
-            if is_complete || found.is_gone() {
+            if is_complete || found.is_gone() || self.is_too_late() {
                 break;
             }
             if clock.now() >= give_up {
@@ -525,7 +563,9 @@ impl Repair {
         let mut pending = *nodes;
         let mut confirmed = NodeSet::EMPTY;
 
-        while let Some(write) = self.unless_cancelled(|_| self.lock.submit(pending, &original.record, step, id)) {
+        while !self.is_too_late()
+            && let Some(write) = self.unless_cancelled(|_| self.lock.submit(pending, &original.record, step, id))
+        {
             write.complete().await;
             confirmed = confirmed.union(write.with(RepairTally::vacant));
             pending = write.with(RepairTally::occupied);
@@ -574,7 +614,12 @@ impl Repair {
     }
 
     fn is_rescue(&self) -> bool {
-        matches!(self.occasion, Occasion::Rescue)
+        matches!(self.occasion, Occasion::Rescue(_))
+    }
+
+    /// Whether it is a rescue whose lock may have expired by now.
+    fn is_too_late(&self) -> bool {
+        matches!(self.occasion, Occasion::Rescue(until) if until <= self.lock.coordinator.clock.now())
     }
 
     fn is_wanted(&self) -> bool {

@@ -34,7 +34,7 @@ impl WaiterHandle {
     /// Returns its `OWNER`, or else its client's address and name.
     pub(crate) fn name(&self) -> String {
         let client = || text(self.client.identity().named().as_bytes());
-        self.owner.as_ref().filter(|owner| owner.takes_over()).map_or_else(client, |owner| text(owner.as_bytes()))
+        self.owner.as_ref().filter(|owner| owner.is_name()).map_or_else(client, |owner| text(owner.as_bytes()))
     }
 }
 
@@ -81,7 +81,8 @@ impl WaitQueues {
     /// Wakes the waiters after a release of the record with this key through this proxy.
     pub(crate) fn released(&self, key: &Resource) {
         if self.knows_waiters() {
-            self.change(|queues| queues.handle_release(&Name::of_record(key)));
+            let lines = Name::both(&key.client_name());
+            self.change(|queues| lines.iter().for_each(|line| queues.handle_release(line)));
         }
     }
 
@@ -157,7 +158,7 @@ impl Coordinator {
         request: &AcquireRequest,
         client: &Arc<ClientPresence>,
     ) -> Result<Position<'_>, JoinError> {
-        let owner = request.owner.as_ref().filter(|owner| owner.takes_over());
+        let owner = request.owner.as_ref().filter(|owner| owner.is_name());
         let owner =
             owner.and_then(|owner| OwnerHash::new(xxh64(owner.as_bytes(), hash_keys(request.resources.iter()))));
 

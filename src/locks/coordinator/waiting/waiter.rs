@@ -31,6 +31,7 @@ pub(super) struct Waiter<'a> {
     position: Position<'a>,
     request: &'a mut AcquireRequest,
     client: &'a ClientPresence,
+    arrived: Instant,
     deadline: Instant,
     /// Whether it has neither queued nor attempted. Like a request without WAIT, it then attempts even if it is cancelled.
     is_first: bool,
@@ -65,11 +66,13 @@ impl<'a> Waiter<'a> {
         request: &'a mut AcquireRequest,
         client: &'a ClientPresence,
     ) -> Self {
+        let arrived = Instant::now();
         Self {
             coordinator,
             position,
             client,
-            deadline: Instant::now() + request.wait,
+            arrived,
+            deadline: arrived + request.wait,
             is_first: true,
             may_hold: request.successor().is_some(),
             has_met_holder: false,
@@ -218,7 +221,10 @@ impl<'a> Waiter<'a> {
     async fn enter(&mut self) -> ControlFlow<Waited> {
         let Self { coordinator, client, .. } = *self;
         let resources = self.request.resources.clone();
-        let mut entering = pin!(coordinator.admit_until(client, &resources, self.deadline));
+        // Without a reason for null, a short wait has the patience of a request without WAIT.
+        let patience = if self.has_reason() { Duration::ZERO } else { coordinator.rules.node_timeout };
+        let deadline = self.deadline.max(self.arrived + patience);
+        let mut entering = pin!(coordinator.admit_until(client, &resources, deadline));
         let entered = loop {
             tokio::select! {
                 biased;

@@ -1,5 +1,5 @@
 //! *Acquire*: `SET key token NX PX ttl`, which also reads the current holder if the key exists. For a shared lock, a
-//! script adds the token to the holders instead.
+//! script adds the token to the holders instead, and for a permit, one that also stores its entry.
 //!
 //! If requested, a raise of the fencing counter and a `PTTL` query follow immediately. An acquire that is cancelled
 //! before it is sent has no effect. One that is cancelled later may still set the record, so the attempt's release
@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use super::exchange::is_script_missing;
 use super::inspect::remaining;
+use super::permit::Step;
 use super::{Cancelled, Completion, CounterRaise, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, shared};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::{AcquireVote, Holder, Resource, Token, Ttl};
 use crate::primary::link::control::{AcquireForm, Dialect};
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
-use crate::primary::scripts::SHARED_TAKE;
+use crate::primary::scripts::{PERMIT, SHARED_TAKE};
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
 
@@ -35,6 +36,10 @@ pub struct Acquire {
 }
 
 impl Acquire {
+    fn is_script(&self) -> bool {
+        self.token.is_shared() || self.resource.is_permit()
+    }
+
     fn encode_set(&self, out: &mut Encoder<'_>) {
         let form = out.dialect.acquire;
         out.literal(match form {
@@ -54,7 +59,7 @@ impl Acquire {
 
 impl Exchange for Acquire {
     fn scripts() -> Vec<&'static Script> {
-        vec![&SHARED_TAKE]
+        vec![&PERMIT, &SHARED_TAKE]
     }
 
     fn resource(&self) -> &Resource {
@@ -64,8 +69,9 @@ impl Exchange for Acquire {
     fn encode(&self, out: &mut Encoder<'_>) {
         if self.token.is_shared() {
             out.script(&SHARED_TAKE, 2);
-            self.encode_part(GroupPart::Key, out);
-            self.encode_part(GroupPart::Arguments, out);
+            out.keys_and_arguments(self);
+        } else if self.resource.is_permit() {
+            Step::TAKE.encode(&self.resource, out, |out| out.keys_and_arguments(self));
         } else {
             self.encode_set(out);
             if let Some(raise) = &self.raise {
@@ -102,15 +108,15 @@ impl Exchange for Acquire {
     }
 
     fn reply_count(&self, dialect: Dialect) -> usize {
-        let asks_holder = dialect.acquire == AcquireForm::SetNxThenGet && !self.token.is_shared();
+        let asks_holder = dialect.acquire == AcquireForm::SetNxThenGet && !self.is_script();
         let raise = self.raise.as_deref().map_or(0, CounterRaise::reply_count);
         1 + usize::from(asks_holder) + raise + usize::from(self.wants_ttl)
     }
 
     fn complete(&mut self, mut replies: Replies<'_>) -> Completion {
         let set = replies.next();
-        let is_shared = self.token.is_shared();
-        if is_shared && is_script_missing(&set) {
+        let is_script = self.is_script();
+        if is_script && is_script_missing(&set) {
             if self.ticket.may_repeat() {
                 return Completion::SendSource;
             }
@@ -118,7 +124,7 @@ impl Exchange for Acquire {
             self.ticket.cancel(Cancelled::Unsent, NoVoteReason::NotConnected);
             return Completion::Done;
         }
-        let get = (!is_shared && replies.dialect.acquire == AcquireForm::SetNxThenGet).then(|| replies.next());
+        let get = (!is_script && replies.dialect.acquire == AcquireForm::SetNxThenGet).then(|| replies.next());
         // Complete the raise before casting the vote, so that the fencing number is known when the lock is granted.
         if let Some(raise) = &mut self.raise {
             raise.complete(&self.token, &mut replies);
@@ -127,7 +133,7 @@ impl Exchange for Acquire {
             // A record that has disappeared in the meantime has a TTL of zero.
             self.ticket.report_ttl(remaining(&replies.next()).unwrap_or(Some(Duration::ZERO)));
         }
-        let vote = if is_shared { shared::taken(set) } else { read(set, get) };
+        let vote = if is_script { shared::taken(set) } else { read(set, get) };
         let is_grant = vote == Ok(AcquireVote::Granted);
         let was_awaited = replies.cast(&mut self.ticket, vote);
         if is_grant && !was_awaited && !self.ticket.may_send() { Completion::LateGrant } else { Completion::Done }

@@ -249,6 +249,12 @@ impl Encoder<'_> {
         write_bulk([self.prefix, resource.as_bytes()], self.output);
     }
 
+    /// Writes the keys and then the arguments of an operation's script call.
+    pub(super) fn keys_and_arguments(&mut self, operation: &impl Exchange) {
+        operation.encode_part(GroupPart::Key, self);
+        operation.encode_part(GroupPart::Arguments, self);
+    }
+
     /// Writes the key of the resource's fencing counter.
     pub(super) fn fence_key(&mut self, resource: &Resource) {
         write_bulk([self.prefix, FENCE_PREFIX, resource.as_bytes()], self.output);
@@ -257,19 +263,15 @@ impl Encoder<'_> {
     /// Writes the start of a script call with one key and this many arguments. The caller writes the key and the
     /// arguments.
     pub(super) fn script(&mut self, script: &Script, arguments: u64) {
-        self.call_script(script, arguments, self.call);
-    }
-
-    /// Like [`script`](Self::script), but always sends the source with `EVAL`, so the call cannot fail with `NOSCRIPT`.
-    pub(super) fn script_with_source(&mut self, script: &Script, arguments: u64) {
-        self.call_script(script, arguments, ScriptCall::Source);
-    }
-
-    fn call_script(&mut self, script: &Script, arguments: u64, call: ScriptCall) {
         // The 4 are the command, the script, the number of keys and the key.
         write_header(b'*', 4 + arguments, self.output);
-        self.name_script(script, call);
+        self.name_script(script, self.call);
         self.literal(b"$1\r\n1\r\n");
+    }
+
+    /// Returns an encoder that sends each script's source with `EVAL`, so the call cannot fail with `NOSCRIPT`.
+    pub(super) fn with_sources(&mut self) -> Encoder<'_> {
+        Encoder { dialect: self.dialect, call: ScriptCall::Source, prefix: self.prefix, output: self.output }
     }
 
     /// Writes the start of a script call with several keys. A cluster of one shard would refuse them, so there they

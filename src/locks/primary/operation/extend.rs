@@ -4,6 +4,7 @@
 //! lock anyway.
 
 use super::exchange::{changed_of, is_script_missing};
+use super::permit::Step;
 use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script, shared};
 use crate::lock::{ExtendVote, Resource, Token, Ttl};
 use crate::primary::link::control::{AcquireForm, Dialect};
@@ -33,9 +34,11 @@ impl Exchange for Extend {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
+        if self.resource.is_permit() {
+            return Step::EXTEND.encode(&self.resource, out, |out| out.keys_and_arguments(self));
+        }
         out.script(if self.token.is_shared() { &SHARED_EXTEND } else { &EXTEND }, 2);
-        self.encode_part(GroupPart::Key, out);
-        self.encode_part(GroupPart::Arguments, out);
+        out.keys_and_arguments(self);
     }
 
     fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
@@ -43,7 +46,7 @@ impl Exchange for Extend {
             return Some(&shared::EXTEND_GROUP);
         }
         // `SET … NX GET` and `PEXPIRE … GT` both came with Redis 7.0.
-        (dialect.acquire == AcquireForm::SetNxGet).then_some(&GROUP)
+        (dialect.acquire == AcquireForm::SetNxGet && !self.resource.is_permit()).then_some(&GROUP)
     }
 
     fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
@@ -72,6 +75,7 @@ impl Exchange for Extend {
         }
         let vote = match reply {
             Answer::Integer(-1) => Ok(ExtendVote::LackingInQuarantine),
+            Answer::Integer(-2) => Err(NoVoteReason::Other("has another kind of holder under the lock's name".into())),
             _ => changed_of(&self.token, &reply, ExtendVote::Extended, ExtendVote::Lacking),
         };
         replies.cast(&mut self.ticket, vote);

@@ -11,6 +11,7 @@ use std::time::Duration;
 use xxhash_rust::xxh64::xxh64;
 
 use super::exchange::is_script_missing;
+use super::permit::Step;
 use super::repair::write_guard;
 use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script};
 use crate::lock::{ExtendVote, ReleaseVote, Resource, SafetyBounds, Token, Ttl};
@@ -57,6 +58,11 @@ pub struct Reclaim {
 }
 
 impl Reclaim {
+    /// The release that follows an `End` removes the entry.
+    fn keeps_entry(&self) -> bool {
+        self.resource.is_permit() && !matches!(self.details.1, ReclaimStep::End(_))
+    }
+
     fn encode_keys(&self, out: &mut Encoder<'_>) {
         let count = count_key(&self.details.0);
         let key_hash = xxh64(self.resource.as_bytes(), 0);
@@ -98,13 +104,15 @@ impl Exchange for Reclaim {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
+        if self.keeps_entry() {
+            return Step::RECLAIM.encode(&self.resource, out, |out| out.keys_and_arguments(self));
+        }
         out.multi_key_script(&RECLAIM, GROUP.keys, GROUP.arguments);
-        self.encode_part(GroupPart::Key, out);
-        self.encode_part(GroupPart::Arguments, out);
+        out.keys_and_arguments(self);
     }
 
     fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
-        (dialect.acquire == AcquireForm::SetNxGet).then_some(&GROUP)
+        (dialect.acquire == AcquireForm::SetNxGet && !self.keeps_entry()).then_some(&GROUP)
     }
 
     fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {

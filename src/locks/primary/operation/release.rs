@@ -10,13 +10,15 @@
 use std::sync::Arc;
 
 use super::exchange::{changed_of, is_script_missing};
+use super::permit::Step;
 use super::repair::{write_guard, write_token};
-use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Operation, Replies, Script, shared};
+use super::{
+    Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Operation, Replies, Script, shared, take_over,
+};
 use crate::lock::{AdoptedRecord, Moment, ReleaseVote, Resource, Token, Ttl};
 use crate::primary::link::control::{DeleteForm, Dialect};
 use crate::primary::scripts::{
     RELEASE, RELEASE_ADOPTED, RELEASE_MANY, RELEASE_WITH_TOMBSTONE, RELEASE_WITH_TOMBSTONE_MANY, SHARED_RELEASE,
-    TAKE_OVER,
 };
 use crate::primary::{NoVoteReason, Ticket};
 use crate::protocol::Answer;
@@ -54,6 +56,11 @@ pub struct Successor {
 }
 
 impl Release {
+    /// A blocker under a permit's key has no entry.
+    fn drops_entry(&self) -> bool {
+        self.resource.is_permit() && self.special_script().is_none()
+    }
+
     fn encode_delete(&self, out: &mut Encoder<'_>) {
         let special = self.special_script();
         let form = if special.is_some() { DeleteForm::Script } else { out.dialect.delete };
@@ -99,15 +106,19 @@ impl Exchange for Release {
     fn encode(&self, out: &mut Encoder<'_>) {
         if let Some(successor) = &self.successor {
             // A follow-up is never resent, so it must not depend on the server's script cache.
-            out.script_with_source(&TAKE_OVER, 3);
-            out.key(&self.resource);
-            out.bulk(self.token.as_bytes());
-            out.bulk(successor.token.as_bytes());
-            out.integer(successor.ttl.map_or(1, Ttl::as_millis));
+            let records = [self.token.as_bytes(), successor.token.as_bytes()];
+            take_over::encode(
+                &self.resource,
+                records,
+                successor.ttl.map_or(1, Ttl::as_millis),
+                &mut out.with_sources(),
+            );
+        } else if self.drops_entry() {
+            let step = if self.tombstone.is_some() { Step::RELEASE_WITH_TOMBSTONE } else { Step::RELEASE };
+            step.encode(&self.resource, out, |out| out.keys_and_arguments(self));
         } else if self.tombstone.is_some() {
             out.multi_key_script(&RELEASE_WITH_TOMBSTONE, 2, 3);
-            self.encode_part(GroupPart::Key, out);
-            self.encode_part(GroupPart::Arguments, out);
+            out.keys_and_arguments(self);
         } else {
             self.encode_delete(out);
         }
@@ -118,7 +129,7 @@ impl Exchange for Release {
 
     fn group_script(&self, dialect: Dialect) -> Option<&'static GroupScript> {
         match dialect.delete {
-            _ if self.notice.is_some() || self.successor.is_some() => None,
+            _ if self.notice.is_some() || self.successor.is_some() || self.drops_entry() => None,
             _ if self.tombstone.is_some() => Some(&TOMBSTONE_GROUP),
             _ if self.token.is_shared() => Some(&shared::RELEASE_GROUP),
             DeleteForm::Script if self.special_script().is_none() => Some(&GROUP),

@@ -13,10 +13,11 @@ pub(super) static TAKE_GROUP: GroupScript = GroupScript::on_records(&SHARED_TAKE
 pub(super) static EXTEND_GROUP: GroupScript = GroupScript::on_records(&SHARED_EXTEND_MANY, 2);
 pub(super) static RELEASE_GROUP: GroupScript = GroupScript::on_records(&SHARED_RELEASE_MANY, 1);
 
-/// Derives a primary's vote on acquiring a shared lock from its reply to the script.
+/// Derives a primary's vote on acquiring a shared lock or a permit from its reply to the script.
 pub(super) fn taken(answer: Answer) -> Result<AcquireVote, NoVoteReason> {
     let holder = match answer {
         Answer::Integer(1) => return Ok(AcquireVote::Granted),
+        Answer::Integer(0) => Holder::Shared,
         Answer::Bulk(value) if value.len() <= HOLDER_BYTES => Holder::Value(value),
         Answer::Bulk(_) | Answer::Oversized => Holder::Unknown,
         Answer::Error(error) if is_wrong_type(&error) => Holder::Shared,
@@ -33,7 +34,8 @@ pub(super) fn no_vote_reason(error: &[u8]) -> NoVoteReason {
     if is_forbidden_in_script(error) || error.ends_with(b"has no ACL permissions") {
         // Redis does not report which command was denied.
         let rights = "'zadd', 'zcount', 'zrange', 'zrem', 'zremrangebyscore' or 'zscore'";
-        return OtherKind::Forbidden.because(format!("NOPERM its user may not run {rights}, which shared locks need"));
+        return OtherKind::Forbidden
+            .because(format!("NOPERM its user may not run {rights}, which shared locks and permits need"));
     }
     classify(error)
 }

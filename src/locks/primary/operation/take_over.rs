@@ -10,13 +10,14 @@
 use std::sync::Arc;
 
 use super::exchange::{changed, is_script_missing};
+use super::permit::Step;
 use super::{Cancelled, Completion, CounterRaise, Encoder, Exchange, Replies, Script};
 use crate::lock::{Resource, TakeOverVote, Token, Ttl};
 use crate::primary::link::control::Dialect;
 use crate::primary::scripts::TAKE_OVER;
 use crate::primary::{NoVoteReason, Ticket};
 
-/// The operation with which a retry by the same `OWNER` takes over its lock on one primary. If the key's value is still
+/// The operation with which a request with `TAKEOVER` takes over its owner's lock on one primary. If the key's value is still
 /// `found`, it is replaced with `token`, and the TTL becomes the maximum of the remaining TTL and `ttl`.
 #[derive(Debug)]
 pub struct TakeOver {
@@ -30,6 +31,23 @@ pub struct TakeOver {
     pub ticket: Ticket<TakeOverVote>,
 }
 
+/// Writes the call that replaces the first of `records` with the second.
+pub(super) fn encode(resource: &Resource, records: [&[u8]; 2], ttl_ms: u64, out: &mut Encoder<'_>) {
+    let body = |out: &mut Encoder<'_>| {
+        out.key(resource);
+        for record in records {
+            out.bulk(record);
+        }
+        out.integer(ttl_ms);
+    };
+
+    if resource.is_permit() {
+        return Step::TAKE_OVER.encode(resource, out, body);
+    }
+    out.script(&TAKE_OVER, 3);
+    body(out);
+}
+
 impl Exchange for TakeOver {
     fn scripts() -> Vec<&'static Script> {
         vec![&TAKE_OVER]
@@ -40,11 +58,7 @@ impl Exchange for TakeOver {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        out.script(&TAKE_OVER, 3);
-        out.key(&self.resource);
-        out.bulk(&self.found);
-        out.bulk(self.token.as_bytes());
-        out.integer(self.ttl.as_millis());
+        encode(&self.resource, [&self.found, self.token.as_bytes()], self.ttl.as_millis(), out);
         if let Some(raise) = &self.raise {
             raise.encode(&self.resource, out);
         }

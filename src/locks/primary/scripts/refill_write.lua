@@ -101,7 +101,7 @@ local function edit_readers(key, kind, found, first, last)
   local is_other_type = found and is_error(redis.pcall('zscore', key, ARGV[first + 1]))
   local now = now_ms()
   if kind == 'join' then
-    if is_other_type then redis.call('del', key) end
+    if is_other_type or found and readers.refuses(key, ARGV[first + 1]) then redis.call('del', key) end
     join(key, first, last, now, true)
   elseif kind == 'stay' then
     if is_other_type or not found then return UNCHANGED end

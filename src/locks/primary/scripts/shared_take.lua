@@ -2,7 +2,7 @@
 --
 -- KEYS    the record
 -- ARGV    the token, the ttl
--- Result  1, or the key's value if the lock is held exclusively
+-- Result  1, the key's value if the lock is held exclusively, or 0 if the key is a set of another kind
 
 local take_shared = require('lib.take_shared')
 

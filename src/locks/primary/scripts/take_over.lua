@@ -7,12 +7,6 @@
 -- ARGV    the expected value, the new value, the ttl
 -- Result  1 if it was replaced, otherwise 0
 
-local key, expected, replacement, ttl = KEYS[1], ARGV[1], ARGV[2], ARGV[3]
+local take_over = require('lib.take_over')
 
-if redis.call('get', key) ~= expected then return 0 end
-local left = redis.call('pttl', key)
-if left < tonumber(ttl) then left = ttl end
--- A server that is out of memory refuses SET, but Redis and Valkey allow it after a write that needs no memory.
-redis.call('pexpire', key, left)
-redis.call('set', key, replacement, 'px', left)
-return 1
+return take_over(KEYS[1], ARGV[1], ARGV[2], ARGV[3])

@@ -16,19 +16,17 @@ fn basic_credentials_end_their_name_at_the_first_colon() {
 #[test]
 fn malformed_headers_are_refused() {
     let users = Users::new(&[], vec![Secret::new("a".to_owned())]);
-    let peer = Peer::Tcp(([192, 0, 2, 1], 1).into());
-    assert!(visible_locks(&users, &peer, Some(b"Basic OmE=")).is_ok());
+    assert!(visible_locks(&users, false, Some(b"Basic OmE=")).is_ok());
     for header in ["", "Basic", "Basic ", "Basic YQ==", "Basic Om!E", "Basic Og==", "Bearer OmE=", "Basic \u{e9}"] {
-        assert_eq!(visible_locks(&users, &peer, Some(header.as_bytes())), Err(Refusal::WrongCredentials), "{header}");
+        assert_eq!(visible_locks(&users, false, Some(header.as_bytes())), Err(Refusal::WrongCredentials), "{header}");
     }
 }
 
 #[test]
 fn a_local_peer_needs_the_password_if_there_is_one() {
-    let peer = Peer::Tcp(([127, 0, 0, 1], 1).into());
-    assert_eq!(visible_locks(&Users::new(&[], Vec::new()), &peer, None), Ok(Rights::all().inspect));
+    assert_eq!(visible_locks(&Users::new(&[], Vec::new()), true, None), Ok(Rights::all().inspect));
 
     let users = Users::new(&[], vec![Secret::new("a".to_owned())]);
-    assert_eq!(visible_locks(&users, &peer, None), Err(Refusal::NoCredentials));
-    assert_eq!(visible_locks(&users, &peer, Some(b"Basic OmE=")), Ok(Rights::all().inspect));
+    assert_eq!(visible_locks(&users, true, None), Err(Refusal::NoCredentials));
+    assert_eq!(visible_locks(&users, true, Some(b"Basic OmE=")), Ok(Rights::all().inspect));
 }

@@ -213,9 +213,6 @@ pub(super) async fn open(source: &SourceArgs) -> Result<(LockClient, Option<Embe
         }
     };
     let proxies = Proxies::parse(&addresses).map_err(Failure::Invalid)?;
-    if let Some(proxy) = proxies.all().iter().find(|proxy| proxy.database != 0) {
-        return Err(Failure::Invalid(format!("{}: a proxy address must not include a database", proxy.address)));
-    }
     proxies.resolve_ahead().await;
 
     let link = Link { proxies: proxies.all().into(), connection: Connection::default() };

@@ -45,6 +45,7 @@ impl Embedded {
         // It serves only lock commands, and needs no password because the socket's folder is private to this user.
         (config.upstream, config.password, config.second_password) = (None, None, None);
         config.users.clear();
+        config.allow_anonymous = true;
         // A proxy on this host may use the same configuration file, and already listen on that address.
         config.admin = None;
         config.is_embedded = true;

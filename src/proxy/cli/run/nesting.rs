@@ -1,19 +1,21 @@
 //! The variables in which a job learns of its lock, and how a nested `run` uses them to join the lock of an outer one.
 //!
 //! A joined lock does not exclude the other jobs that have joined it, such as the parallel steps of `make -j`. So each of them also
-//! takes a *turn*: an ordinary lock, whose name is that of the joined one plus [`TURN_SUFFIX`]. Its own nested jobs join that too,
-//! and take the next.
+//! takes a *turn*: an ordinary lock, whose name is that of the joined one, [`TURN_SUFFIX`] and the joined holder. So a turn that a
+//! killed job leaves delays no later job. A step's own nested jobs join its turn too, and take the next.
 //!
 //! If the inherited token no longer holds the lock, the nested `run` requests the lock as usual. It exits with 64 if it
-//! needs an exclusive lock and the outer one is shared, or has `--fence` and the outer one has no fencing token.
+//! needs an exclusive lock and the outer one is shared, has `--fence` and the outer one has no fencing token, or if only
+//! one of them has `--permits`.
 
 use std::env;
 use std::future::pending;
+use std::mem;
 use std::process::Command;
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use redlock_core::lock::Token;
+use redlock_core::lock::{Token, fingerprint};
 use redlock_proxy_client::protocol::{
     Grant, HeldLock, Value, {self},
 };
@@ -37,12 +39,12 @@ pub(super) struct JobLocks(Vec<JobLock>);
 
 impl JobLocks {
     pub(super) fn of(key: &str, kept: &KeptLock) -> Self {
-        let describe = |(key, held): (String, &HeldLock<Link>)| JobLock {
-            key,
-            token: held.token().to_owned(),
-            fence: held.fence(),
+        let mut key = key.to_owned();
+        let describe = |held: &HeldLock<Link>| {
+            let turn = turn_under(&key, held.token());
+            JobLock { key: mem::replace(&mut key, turn), token: held.token().to_owned(), fence: held.fence() }
         };
-        Self(names(key).zip(kept.locks()).map(describe).collect())
+        Self(kept.locks().map(describe).collect())
     }
 
     /// Describes these locks in the environment of `command`, ahead of those that this process has inherited.
@@ -91,9 +93,9 @@ pub(super) fn permit_advice(key: &str) -> Option<&'static str> {
     inherited().iter().any(has_permit).then_some("an outer `run` holds a permit: add --inherit-permit to run under it")
 }
 
-/// Returns `key`, and then the names of its turns from the outermost on.
-fn names(key: &str) -> impl Iterator<Item = String> {
-    (0..).map(move |depth| format!("{key}{}", TURN_SUFFIX.repeat(depth)))
+/// Returns the name of the turn that the jobs take which have joined the lock `key` with `token`.
+fn turn_under(key: &str, token: &str) -> String {
+    format!("{key}{TURN_SUFFIX}:{}", fingerprint(token.as_bytes()))
 }
 
 /// Adds the locks to `kept` that a job needs: those that it can join, and the first one that it cannot.
@@ -109,7 +111,8 @@ pub(super) async fn enter(
     let wait = request.options.wait.or(Some(RUN_TURN_WAIT));
     let turn_options = RequestArgs { wait, fence: false, ..request.options.clone() };
 
-    for (depth, key) in names(request.key).enumerate() {
+    let mut key = request.key.to_owned();
+    for depth in 0.. {
         let request = if depth == 0 { *request } else { Request { key: &key, options: &turn_options, ..*request } };
         let Some(joined) = kept.renew_during(join(client, &request, inherits_permit)).await? else {
             let taken = tokio::select! {
@@ -122,6 +125,7 @@ pub(super) async fn enter(
 
         // Readers, and jobs that have asked to share a permit, do not exclude each other.
         let is_exclusive = Token::new(joined.token()).is_ok_and(|token| !token.is_shared() && !token.is_permit());
+        key = turn_under(&key, joined.token());
         kept.add_joined(joined);
         if !is_exclusive {
             break;
@@ -147,15 +151,14 @@ async fn join(
     inherits_permit: bool,
 ) -> Result<Option<HeldLock<Link>>, Failure> {
     let Request { key, times, options, .. } = *request;
-    // Parallel jobs under one permit would exceed the limit.
-    if options.permits.is_some() && !inherits_permit {
-        return Ok(None);
-    }
     for JobLock { token, fence, .. } in inherited().into_iter().filter(|lock| lock.key == key) {
-        // A semaphore and a lock of the same name are different locks.
-        let Some(parsed) = Token::new(&token).ok().filter(|it| it.is_permit() == options.permits.is_some()) else {
+        let Ok(parsed) = Token::new(&token) else { continue };
+        let is_same_kind = parsed.is_permit() == options.permits.is_some();
+        // Parallel jobs under one permit would exceed the limit.
+        if is_same_kind && parsed.is_permit() && !inherits_permit {
             continue;
-        };
+        }
+
         let sent_at = now();
         let deadline = sent_at.after(options.wait.unwrap_or_default());
         let lock = request.lock();
@@ -163,6 +166,9 @@ async fn join(
         let reply = client.request(extend, RUN_STEP_TIMEOUT, deadline).await?;
         let Value::Int(millis @ 0..) = reply else { continue };
         let mismatch = |text: &str| Err(Failure::Invalid(format!("an outer `run` holds this lock {text}")));
+        if !is_same_kind {
+            return mismatch("as another kind: give both the same --permits, or use another name");
+        }
         if parsed.is_shared() && !options.shared {
             return mismatch("with --shared, which cannot be upgraded: remove --shared there, or add it here");
         }

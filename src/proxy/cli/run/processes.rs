@@ -1,6 +1,7 @@
 //! The system's process list.
 
-use rustix::process::{Pid, getpgid};
+use nix::unistd::getpgid;
+use rustix::process::Pid;
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 
 /// An entry of the system's process list.
@@ -9,6 +10,7 @@ pub(super) struct Process {
     pub(super) id: Pid,
     /// The process ID of this process's current parent, or 0 if it has none.
     pub(super) parent: i32,
+    /// 0 if the group is outside this PID namespace.
     pub(super) group: i32,
     /// Whether the process is a zombie: all of its threads have exited.
     pub(super) has_ended: bool,
@@ -39,7 +41,7 @@ fn describe(process: &sysinfo::Process) -> Option<Process> {
     Some(Process {
         id,
         parent: process.parent().map_or(0, |parent| parent.as_u32().cast_signed()),
-        group: getpgid(Some(id)).ok()?.as_raw_nonzero().get(),
+        group: getpgid(Some(nix::unistd::Pid::from_raw(id.as_raw_pid()))).ok()?.as_raw(),
         has_ended: is_zombie(process) && !has_other_threads,
         name: process.name().to_string_lossy().into_owned(),
     })

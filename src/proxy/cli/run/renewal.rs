@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use redlock_proxy_client::Error;
-use redlock_proxy_client::protocol::{Command, Event, HeldLock, JobStep, Moment, StopCause};
+use redlock_proxy_client::protocol::{Command, Event, HeldLock, JobStep, Moment, StopCause, limit_in};
 use tokio::signal::unix::Signal as Listener;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -149,7 +149,7 @@ impl KeptLock {
             // The lock must last for the rest without renewals, or for as long as the proxy allows.
             let extend = |ttl| Command::Extend { lock: &lock, token: &token, ttl, within: None };
             if let Err(Error::Invalid(error)) = client.request(extend(rest), time_limit, until).await
-                && let Some(max) = max_ttl(&error).filter(|max| *max < rest)
+                && let Some(max) = limit_in(&error, "MAXTTL").filter(|max| *max < rest)
             {
                 let _ = client.request(extend(max), time_limit, until).await;
             }
@@ -183,10 +183,4 @@ impl KeptLock {
 
 fn step_timeout(lock: &HeldLock<Link>) -> Duration {
     RUN_STEP_TIMEOUT.min(lock.holding.times().ttl / 6)
-}
-
-/// Returns the proxy's maximum ttl, if its reply `error` is about a ttl that is out of range.
-fn max_ttl(error: &str) -> Option<Duration> {
-    let (range, _) = error.strip_prefix("ERR invalid expire time")?.split_once(" milliseconds")?;
-    range.rsplit(' ').next()?.parse().ok().map(Duration::from_millis)
 }

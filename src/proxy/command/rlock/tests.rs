@@ -55,7 +55,7 @@ fn unknown_repeated_and_incomplete_options_are_syntax_errors() {
 fn options_are_accepted_in_any_order_and_case() {
     let all = Options {
         owner: Some(owner("wait")),
-        is_new_owner: false,
+        takes_over: false,
         wait: Duration::from_millis(5),
         kind: LockKind::Fenced,
         session: Some(Binding { notify: true }),

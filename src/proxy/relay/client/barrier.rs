@@ -19,6 +19,8 @@ use tokio::time::Instant;
 
 use super::deferred::PendingWrite;
 use super::lines::WaitMark;
+use super::login::answer_login;
+use super::permissions::Subject;
 use super::requests::RelayStep;
 use super::{LastRequest, Probe, RelayEvent, SessionView, UpstreamConnection, UpstreamRelay};
 use crate::command::table::{
@@ -59,6 +61,8 @@ pub(super) enum ReadFor {
     /// The proxy answers the request in place of the upstream: it is a setup command such as `HELLO` while the upstream
     /// is unreachable, or a `QUIT` from a client that has no dedicated upstream connection.
     Handshake,
+    /// The request has the known login, which the proxy has accepted in place of the unreachable upstream.
+    Login,
 }
 
 /// A request that the proxy sends to the upstream on its own behalf. The client's later requests wait until it is
@@ -204,7 +208,7 @@ impl UpstreamRelay {
         request: Request,
     ) -> Option<RelayEvent> {
         self.last_request = match purpose {
-            ReadFor::Authentication | ReadFor::Handshake => LastRequest::Handshake,
+            ReadFor::Authentication | ReadFor::Handshake | ReadFor::Login => LastRequest::Handshake,
             _ => LastRequest::Command,
         };
         match purpose {
@@ -219,6 +223,7 @@ impl UpstreamRelay {
             }
             ReadFor::Authentication => self.authenticate(session, request),
             ReadFor::Handshake => Some(self.answer_handshake(session, request)),
+            ReadFor::Login => Some(answer_login(session, request)),
         }
     }
 
@@ -241,9 +246,10 @@ impl UpstreamRelay {
     /// back until the upstream has confirmed both, and `None` is returned. If the upstream is slow or down, the command
     /// may be run or refused without that confirmation.
     pub(super) fn admit(&mut self, session: &SessionView<'_>, pending: Route) -> Option<RelayEvent> {
-        let knows = self.is_confirmed(session)
+        let is_authenticated = self.is_confirmed(session)
             || self.needs_no_confirmation(session.connection)
             || self.upstreams.accepts_unauthenticated();
+        let knows = is_authenticated && self.is_permitted(session, &pending);
         let is_merge = needs_merge(&pending);
         if !is_merge && !knows && !self.mode.needs_barrier() && self.is_barrier_futile() {
             return Some(self.decide_unavailable(session, pending));
@@ -280,7 +286,8 @@ impl UpstreamRelay {
             return RelayStep::Continue;
         };
 
-        let is_known = self.is_confirmed(session) && !self.mode.needs_barrier() && !needs_merge(&pending);
+        let needs_query = self.mode.needs_barrier() || needs_merge(&pending) || !self.is_permitted(session, &pending);
+        let is_known = self.is_confirmed(session) && !needs_query;
         let event = match reached {
             Some(_) if is_known => Some(RelayEvent::Routed(pending)),
             Some(_) => {
@@ -316,6 +323,8 @@ impl UpstreamRelay {
             self.gate = RequestGate::AwaitingReply(InternalRequest::Merge(merge));
             return;
         }
+
+        self.send_probes(session, &pending);
         let nonce = self.send_barrier();
         session.counters.relay_fences.increment();
         self.mode.sent_barrier();
@@ -360,7 +369,7 @@ impl UpstreamRelay {
                     return Some(RelayEvent::Reply(Reply::Error(LOCKED_OUT.into())));
                 }
                 self.upstream_auth.state = AuthState::Confirmed;
-                Some(RelayEvent::Routed(pending))
+                self.permit(session, pending)
             }
             // An error reply also arrives in order, so it serves as a barrier too.
             InternalRequest::Barrier { pending, .. }
@@ -370,7 +379,7 @@ impl UpstreamRelay {
                 if !self.upstream_auth.authenticated && !self.logs_in(session.connection) {
                     self.upstreams.set_auth_requirement(AuthRequirement::NoPassword);
                 }
-                Some(RelayEvent::Routed(pending))
+                self.permit(session, pending)
             }
             InternalRequest::Barrier { pending, .. } => Some(self.refuse_with(session, answer, &pending)),
             InternalRequest::Merge(merge) => Some(RelayEvent::ReplyEncoded(merge.merge(&answer, self.mode.version()))),
@@ -605,6 +614,7 @@ impl UpstreamRelay {
         if self.upstreams.auth_requirement() == AuthRequirement::Password
             && !is_quit
             && !self.needs_no_confirmation(session.connection)
+            && !self.has_known_login()
         {
             return RelayEvent::refuse(CommandError::NoAuthentication);
         }
@@ -620,7 +630,7 @@ impl UpstreamRelay {
     }
 
     /// Runs or refuses `pending` when the upstream cannot confirm that the client is authenticated. A lock command runs
-    /// only if the upstream is known to require no password, or the proxy checks passwords itself.
+    /// only if the upstream is known to require no password, or the proxy can check the client's login itself.
     pub(super) fn decide_unavailable(&self, session: &SessionView<'_>, pending: Route) -> RelayEvent {
         if self.withholds_password(session.connection) && self.down.as_ref().is_some_and(OpenError::requires_password) {
             return RelayEvent::refuse(CommandError::NoAuthentication);
@@ -629,7 +639,7 @@ impl UpstreamRelay {
             return RelayEvent::Reply(Reply::Error(LOCKED_OUT.into()));
         }
 
-        let is_known = self.needs_no_confirmation(session.connection);
+        let is_known = self.needs_no_confirmation(session.connection) || self.is_permitted_in_outage(&pending);
         let auth = if is_known { AuthRequirement::NoPassword } else { self.upstreams.auth_requirement() };
         if needs_merge(&pending) && self.upstreams.when_down() == UpstreamDown::Close {
             return RelayEvent::Close;
@@ -730,6 +740,8 @@ pub(super) enum BackgroundRequest {
     /// A `COMMAND INFO` query for the command with this name, to learn whether it is safe on a connection shared
     /// between clients.
     Command(Box<[u8]>),
+    /// A probe for a permission of the client's user.
+    Probe(Subject),
 }
 
 /// The upstream's `CLIENT ID` for a connection.
@@ -767,6 +779,7 @@ impl UpstreamRelay {
             }
             BackgroundRequest::Mark => self.mark.answered(answer),
             BackgroundRequest::Command(name) => self.upstreams.learned().learn(&name, answer),
+            BackgroundRequest::Probe(subject) => self.permissions.get_or_insert_default().answered(subject, answer),
             BackgroundRequest::Barrier(_) | BackgroundRequest::Echo => {}
         }
     }

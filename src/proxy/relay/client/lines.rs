@@ -261,7 +261,7 @@ impl UpstreamRelay {
 }
 
 /// Extracts the credentials from `AUTH …` or `HELLO version AUTH user password`.
-fn credentials(session: &SessionView<'_>, topic: Topic, request: &[u8]) -> Option<Credentials> {
+pub(super) fn credentials(session: &SessionView<'_>, topic: Topic, request: &[u8]) -> Option<Credentials> {
     let limits = session.limits.for_requests(SessionMode::Open);
     let words = RequestDecoder::default().decode(&mut BytesMut::from(request), &limits).ok()??.arguments;
     let rest = words.get(1..)?;

@@ -1069,6 +1069,11 @@ impl ClientState {
         self.identity.database = Some(database);
     }
 
+    /// Records a login that the proxy has accepted itself.
+    pub(super) fn log_in(&mut self, credentials: Credentials) {
+        self.identity.credentials = credentials;
+    }
+
     /// Records that RESET has been run.
     pub(super) fn reset(&mut self) {
         (self.identity, self.identity_before) = Default::default();

@@ -10,8 +10,8 @@ use super::{
     UpstreamRelay,
 };
 use crate::command::{Effect, LeftState, Relayed, Topic};
-use crate::relay::AuthRequirement;
 use crate::relay::client::mode::{ConnectionState, Needs};
+use crate::relay::{AuthRequirement, OpenError};
 use crate::router::{
     Destination, LocalRequest, Route, SessionMode, {self},
 };
@@ -267,6 +267,9 @@ impl UpstreamRelay {
         if session.in_flight > 0 || self.mode.is_full() {
             return RelayStep::Wait;
         }
+        if let Some(step) = self.refuse_relaying(session, head) {
+            return step;
+        }
         let command = self.lines.command(&self.upstreams, head);
         if let Some(step) = self.prepare_line(client, session, head, command) {
             return step;
@@ -313,7 +316,8 @@ impl UpstreamRelay {
         head: &Head,
         command: Relayed,
     ) -> Option<RelayStep> {
-        if self.down.is_some() && !self.is_replayable_handshake(head) {
+        let login = if self.is_open() { None } else { self.offered_login(client, session, head) };
+        if self.down.is_some() && login.is_none() && !self.is_replayable_handshake(head) {
             self.clear_fail_fast_error();
         }
         if let Some(step) = self.choose_line(client, session, Some(command)) {
@@ -322,12 +326,16 @@ impl UpstreamRelay {
 
         if !self.is_open() {
             // The proxy can answer handshake commands itself, so they do not wait for an unresponsive upstream.
-            let probe = if self.is_replayable_handshake(head) { Probe::Send } else { Probe::Skip };
-            match self.reach(session, probe) {
-                Some(RelayStep::Continue) => {}
-                Some(step) => return Some(step),
-                None if self.open_with_password(client, session, command) => return Some(RelayStep::Wait),
-                None => return Some(self.refuse_unavailable(session, head)),
+            let probe = if login.is_some() || self.is_replayable_handshake(head) { Probe::Send } else { Probe::Skip };
+            match (self.reach(session, probe), login) {
+                (Some(RelayStep::Continue), _) => {}
+                (Some(step), _) => return Some(step),
+                _ if self.open_with_password(client, session, command) => return Some(RelayStep::Wait),
+                (None, Some(login)) if !self.down.as_ref().is_some_and(OpenError::is_rejection) => {
+                    self.accept_login(login);
+                    return Some(self.begin_reading(ReadFor::Login));
+                }
+                _ => return Some(self.refuse_unavailable(session, head)),
             }
         }
 
@@ -358,11 +366,13 @@ impl UpstreamRelay {
                 self.upstream_auth.state = if decides { AuthState::NextReply } else { AuthState::Unknown };
                 self.upstream_auth.may_have_left_database |= has_password;
                 self.allow_client_id_retry();
+                self.forget_permissions();
                 self.upstream_auth.authenticated |= effect == Effect::Authenticate || head.words > 2;
             }
             Effect::Reset => {
                 self.upstream_auth.state = AuthState::Unknown;
                 self.upstream_auth.is_resetting = true;
+                self.forget_permissions();
                 self.selected = None;
                 self.selected_before = None;
             }

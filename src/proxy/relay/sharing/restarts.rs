@@ -123,7 +123,7 @@ impl Upstreams {
     }
 
     fn may_query_run_id(&self, login: &Login) -> bool {
-        let lacks_password = !self.secrets.has_password && self.needs_password_for(&login.credentials);
+        let lacks_password = !self.has_password && self.needs_password_for(&login.credentials);
         !login.lacks_info.load(Relaxed) && !lacks_password
     }
 

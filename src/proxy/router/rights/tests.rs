@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_right_on_a_lock_covers_its_turns() {
     let patterns: Patterns = ["deploy"].into_iter().collect();
-    let names = ["deploy#nested", "deploy#nested#nested", "deploy2#nested", "deploy#nested2", "#nested"];
+    let names = ["deploy#nested:1f", "deploy#nested:1f#nested:2e", "deploy2#nested:1f", "deploy#nest", "#nested"];
     assert_eq!(names.map(|name| patterns.matches(name.as_bytes())), [true, true, false, false, false]);
     assert!(patterns.matches(b"deploy#running") && !patterns.matches(b"deploy2#running"));
 }

@@ -3,10 +3,10 @@ use super::super::tests_support::{Client, Proxy, eventually};
 /// Returns a client that has taken over the lock `a` from an earlier client, with `SESSION`.
 async fn taken_over(proxy: &Proxy) -> Client {
     let mut previous = proxy.connect().await;
-    previous.send("RLOCK a 60000 OWNER me\r\n").await;
+    previous.send("RLOCK a 60000 OWNER me TAKEOVER\r\n").await;
     previous.expect("*2\r\n$43\r\nme:").await;
     let mut client = proxy.connect().await;
-    client.send("RLOCK a 60000 OWNER me SESSION\r\n").await;
+    client.send("RLOCK a 60000 OWNER me TAKEOVER SESSION\r\n").await;
     client.expect("*2\r\n$43\r\nme:").await;
     client
 }
@@ -43,14 +43,14 @@ async fn request_of_a_disconnected_client_takes_nothing_over() {
     let proxy = Proxy::start(|_| {}).await;
     for (key, options) in [("a", ""), ("b", " SESSION"), ("c", " WAIT 60000")] {
         let mut previous = proxy.connect().await;
-        previous.send(&format!("RLOCK {key} 60000 OWNER me\r\n")).await;
+        previous.send(&format!("RLOCK {key} 60000 OWNER me TAKEOVER\r\n")).await;
         previous.expect("*2\r\n$43\r\nme:").await;
         drop(previous);
         let records = proxy.primaries.records(key);
         proxy.primaries.hold();
         let asked = proxy.primaries.log().len();
         let mut client = proxy.connect().await;
-        client.send(&format!("RLOCK {key} 60000 OWNER me{options}\r\n")).await;
+        client.send(&format!("RLOCK {key} 60000 OWNER me TAKEOVER{options}\r\n")).await;
         eventually("the request has reached the primaries", || proxy.primaries.log().len() > asked).await;
         client.half_close().await;
         // The proxy has had no chance to read the EOF yet.

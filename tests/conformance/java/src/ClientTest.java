@@ -379,6 +379,6 @@ final class ClientTest {
   }
 
   private static void takeOver(String key, Term term) {
-    assertEquals(2, Raw.RLOCK.call(operator, key, "60000", "OWNER", term.owner()).size());
+    assertEquals(2, Raw.RLOCK.call(operator, key, "60000", "OWNER", term.owner(), "TAKEOVER").size());
   }
 }

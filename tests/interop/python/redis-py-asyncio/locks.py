@@ -94,7 +94,7 @@ async def locks_through_an_outage(protocol, key):
         job, data = key("job"), key("data")
 
         async def locks_by_owner():
-            token = expect_lock(await client.execute_command("RLOCK", job, TTL, "OWNER", "worker"), owner=b"worker:")
+            token = expect_lock(await client.execute_command("RLOCK", job, TTL, "OWNER", "worker", "TAKEOVER"), owner=b"worker:")
             expect(await client.execute_command("RUNLOCK", job, token), 1, "RUNLOCK")
 
         async def upstream_answers():

@@ -105,7 +105,7 @@ def locks_through_an_outage(protocol, key):
     client, job, data = connect(protocol, OUTAGE_PORT), key("job"), key("data")
 
     def locks_by_owner():
-        token = expect_lock(client.execute_command("RLOCK", job, TTL, "OWNER", "worker"), owner=b"worker:")
+        token = expect_lock(client.execute_command("RLOCK", job, TTL, "OWNER", "worker", "TAKEOVER"), owner=b"worker:")
         expect(client.execute_command("RUNLOCK", job, token), 1, "RUNLOCK")
 
     def upstream_answers():

@@ -23,6 +23,14 @@ pub(crate) const DRIVERS: [(&str, &str); 5] = [
     ("rust", r#""$BUILT/examples/driver""#),
 ];
 
+/// The same with the previous release's packages. Its Rust package is tested through its `run`, in tests/suite.
+pub(crate) const FORMER_DRIVERS: [(&str, &str); 4] = [
+    ("python", r#""$HERE/.venv/bin/python" former/driver.py"#),
+    ("node", "node former/driver.mjs"),
+    ("go", "former/driver-go"),
+    ("java", "java @former/boot3 Driver"),
+];
+
 pub(crate) struct Driver {
     _process: Child,
     input: ChildStdin,
@@ -49,6 +57,12 @@ impl Driver {
 
     pub(crate) async fn say(&mut self, line: &str) {
         self.input.write_all(format!("{line}\n").as_bytes()).await.expect("the driver runs");
+    }
+
+    /// Tries to take a lock. Returns the report, or else the log of a driver that has not even started.
+    pub(crate) async fn try_to_take(&mut self, job: &str) -> String {
+        let _ = self.input.write_all(format!("take {job} {job} 30000 once 30000\n").as_bytes()).await;
+        self.report(job).await.unwrap_or_else(|log| log)
     }
 
     /// Returns the job's next report.

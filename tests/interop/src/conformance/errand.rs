@@ -87,10 +87,7 @@ struct Scene<'a> {
     authority: Authority,
 }
 
-/// Runs the errands with one package's driver, and returns their cells in the order of [`ERRANDS`].
-///
-/// `finished` counts all packages.
-pub(crate) async fn run(stage: &Stage, command: &str, finished: &Barrier) -> Vec<Result<&'static str, String>> {
+async fn scene<'a>(stage: &'a Stage, command: &'a str) -> Scene<'a> {
     let (primaries, authority, port) = (Fleet::start(Kind::any(), 3).await, Authority::new(), free_port());
     let own = authority.issue("proxy", &["127.0.0.1"]);
     let listen = format!("rediss://127.0.0.1:{port}/?cert_file={}&key_file={}", own.cert_file, own.key_file);
@@ -98,7 +95,23 @@ pub(crate) async fn run(stage: &Stage, command: &str, finished: &Barrier) -> Vec
     let options = options.argument("--listen").argument(listen).await_ready();
     let proxy = Proxy::start(stage.built.join("redlock-proxy"), options).await;
     let (front, secure) = (Relay::start(proxy.address()), Relay::start(format!("127.0.0.1:{port}")));
-    let mut scene = Scene { stage, command, primaries, proxy, front, secure, authority };
+    Scene { stage, command, primaries, proxy, front, secure, authority }
+}
+
+/// Runs the errands that a package of the previous release must pass until it is upgraded too.
+pub(crate) async fn run_former(stage: &Stage, command: &str) -> Result<(), String> {
+    let mut scene = scene(stage, command).await;
+    scene.busy_key().await?;
+    scene.release_during_restart().await?;
+    scene.loss_news().await?;
+    scene.observation().await
+}
+
+/// Runs the errands with one package's driver, and returns their cells in the order of [`ERRANDS`].
+///
+/// `finished` counts all packages.
+pub(crate) async fn run(stage: &Stage, command: &str, finished: &Barrier) -> Vec<Result<&'static str, String>> {
+    let mut scene = scene(stage, command).await;
     let mut outcomes = vec![
         scene.many_locks().await,
         scene.busy_key().await,

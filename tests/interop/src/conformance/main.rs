@@ -15,7 +15,7 @@ use support::{Authority, Fleet, Kind, Proxy, ProxyOptions, Server, TIMEOUT, free
 use tokio::process::Command;
 use tokio::sync::{Barrier, Mutex};
 
-use driver::{DRIVERS, Driver};
+use driver::{DRIVERS, Driver, FORMER_DRIVERS};
 use errand::ERRANDS;
 use holder::{HOLDERS, Holder, shell};
 use scenario::{SCENARIOS, Scenario};
@@ -72,6 +72,7 @@ async fn main() -> ExitCode {
     for failure in &failures {
         println!("FAILED {failure}");
     }
+    test_former_packages(&stage).await;
     test_java(&stage).await;
     test_programs(&stage).await;
     tokio::join!(test_guests(&stage), test_fixtures(&stage));
@@ -95,6 +96,16 @@ async fn test_packages(stage: &Stage) {
     let program = &stage.built.join("redlock-proxy");
     let commands = [r#""$HERE/.venv/bin/python" -m unittest test_client"#, "node --test test.mjs", "./test-go"];
     run_beside(stage, program, &commands).await;
+}
+
+/// Runs the previous release's packages against this build of the proxy.
+async fn test_former_packages(stage: &Stage) {
+    assert_succeeds(shell(stage, r#""$HERE/prepare-former" ."#)).await;
+    let run = async |(name, command)| {
+        let outcome = Box::pin(errand::run_former(stage, command)).await;
+        outcome.unwrap_or_else(|what| panic!("the previous {name} package: {what}"));
+    };
+    join_all(FORMER_DRIVERS.map(run)).await;
 }
 
 /// Runs the Java package's tests with both versions of Spring Boot. Those of the Rust package are in tests/suite.

@@ -334,7 +334,8 @@ async fn a_client_that_resends_no_script_loses_one_call() {
 async fn the_right_to_lock_is_needed_only_after_the_switch() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    std::fs::write(&file, "users:\n  - {name: default, nopass: true, inspect: ['*']}\n").expect("it is writable");
+    std::fs::write(&file, "users:\n  - {name: default, nopass: true, inspect: ['*'], relay: true}\n")
+        .expect("it is writable");
     let options = relaying(&fleet).set("adopt_pending", "*lock:*,scripted:*");
     let proxy = start(options.argument("--config").argument(file.path().to_string_lossy())).await;
     let unseen = digest(&fleet[3], RELEASE).await;

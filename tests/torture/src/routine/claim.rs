@@ -194,7 +194,8 @@ impl Claim {
         };
         let owner = if self.sends_owner { &format!("OWNER {}", self.owner) } else { "" };
 
-        let take = format!("{prefix}LOCK {keys} {ttl} {option} {owner}");
+        let takeover = if self.sends_owner && !matches!(self.mode, Mode::Shared) { "TAKEOVER" } else { "" };
+        let take = format!("{prefix}LOCK {keys} {ttl} {option} {owner} {takeover}");
         let extend = format!("{prefix}EXTEND {keys} {token} {ttl}");
         let left = self.valid_until.saturating_sub(now).as_millis();
         match step {

@@ -175,7 +175,7 @@ impl Client {
             (Lock::Several, _) => return format!("RMLOCK {} {keys} {ttl} {wait}", self.keys.len()),
             (_, Mode::Shared) => "SHARED",
             (_, Mode::Permits(permits)) => &format!("PERMITS {permits}"),
-            _ if self.option == "OWNER" => &format!("OWNER {owner}"),
+            _ if self.option == "OWNER" => &format!("OWNER {owner} TAKEOVER"),
             _ => self.option,
         };
         format!("RLOCK {keys} {ttl} {wait} {option}")

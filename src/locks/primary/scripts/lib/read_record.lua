@@ -17,7 +17,7 @@ local function read_reader(key, token, now)
   -- A reader replaces no blocker, since that may stand for other readers.
   if found == KEY_BLOCKER then return votes.RELATED end
   local expiry = redis.pcall('zscore', key, token)
-  if is_error(expiry) or readers.is_foreign(key) then return votes.OCCUPIED end
+  if is_error(expiry) or readers.refuses(key, token) then return votes.OCCUPIED end
   return expiry and math.max(votes.VACANT, math.floor(expiry - now)) or votes.VACANT
 end
 

@@ -28,7 +28,7 @@ local function reclaim(keys, arguments)
   if (found_note or redis.call('get', tombstone)) == TOMBSTONE then return outcomes.ENDED end
   local reader_expiry = is_shared and redis.pcall('zscore', key, token)
   local is_occupied = found and found ~= token
-    and (not is_shared or is_error(reader_expiry) or readers.is_foreign(key))
+    and (not is_shared or is_error(reader_expiry) or readers.refuses(key, token))
 
   local is_replaceable = is_occupied and is_stale(key, key_note, found, is_intact)
 

@@ -17,7 +17,7 @@ local function take_shared(key, token, ttl)
     redis.call('zadd', key, expiry, token)
     return redis.call('pexpire', key, ttl)
   end
-  if readers.is_foreign(key) then return {err = 'WRONGTYPE not a shared lock'} end
+  if readers.refuses(key, token) then return 0 end
   readers.remove_expired(key, now)
   redis.call('zadd', key, 'nx', expiry, token)
   readers.set_expiry(key, now)

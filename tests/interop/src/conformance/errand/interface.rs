@@ -76,7 +76,8 @@ impl Scene<'_> {
 
         for leader in ["alice", "bob"] {
             let owner = format!("{leader}#1");
-            let grant = proxy.command(&["RLOCK", "observed", "600000", "OWNER", &owner, "WAIT", "10000"]).await;
+            let grant =
+                proxy.command(&["RLOCK", "observed", "600000", "OWNER", &owner, "TAKEOVER", "WAIT", "10000"]).await;
             driver.expect("observer", &[leader]).await?;
 
             // The observer's call fails on every connection until it has opened several.
@@ -132,6 +133,9 @@ impl Scene<'_> {
             let taken = take_and_give(&mut driver, &format!("form:{number}"), "once").await;
             taken.map_err(|what| format!("with {form}: {what}"))?;
         }
-        Ok(())
+
+        let url = format!("redis://{}/1", open.address());
+        let said = Driver::start(self.stage, self.command, &[("PROXIES", &url)]).try_to_take("database").await;
+        if said.contains("remove the database") { Ok(()) } else { Err(format!("with {url}: {said}")) }
     }
 }

@@ -30,11 +30,9 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
 
   /** Requests the lock for an owner that holds nothing. */
   static Command lock(LockRequest request, String owner, long waitNanos) {
-    Command command = takeOver(request, owner);
-    if (request.mode.contains("PERMITS")) {
-      // It spares the proxy the search for this owner's permit.
-      command.arguments.add("NEW");
-    }
+    // For a permit, a take-over would cost the proxy a search.
+    boolean takesOver = !request.isShared() && !request.mode.contains("PERMITS");
+    Command command = takesOver ? takeOver(request, owner) : request(request, owner);
     if (waitNanos > 0) {
       command.arguments.add("WAIT").add(Math.max(1, NANOSECONDS.toMillis(waitNanos)));
     }
@@ -42,6 +40,12 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
   }
 
   static Command takeOver(LockRequest request, String owner) {
+    Command command = request(request, owner);
+    command.arguments.add("TAKEOVER");
+    return command;
+  }
+
+  private static Command request(LockRequest request, String owner) {
     Command command = on(request, Verb.RLOCK, Verb.RMLOCK);
     command.arguments.add(NANOSECONDS.toMillis(request.firstTtlNanos()));
     command.arguments.add("OWNER").addValue(owner).addValues(request.mode);
@@ -63,8 +67,7 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
   }
 
   static Command inspect(String key) {
-    return new Command(
-        Verb.RINSPECT, new CommandArgs<>(StringCodec.UTF8).addKey(key).add("NOPERMITS"));
+    return new Command(Verb.RINSPECT, new CommandArgs<>(StringCodec.UTF8).addKey(key));
   }
 
   /** The proxy answers this itself, for any user that has logged in. */

@@ -25,6 +25,14 @@ record Endpoint(RedisURI uri, SslOptions tls) {
   private static final Pattern SEPARATOR =
       Pattern.compile(",(?=\\s*([\\w+-]+:/|" + HOST_AND_PORT + "\\s*(,|$)))");
 
+  Endpoint {
+    if (uri.getDatabase() != 0) {
+      throw new IllegalArgumentException(
+          "all databases share the same locks: remove the database from the proxy's address,"
+              + " and begin the locks' names with a prefix instead");
+    }
+  }
+
   /** Parses a value of REDLOCK_PROXY_URL. */
   static Stream<Endpoint> parseList(String list) {
     return SEPARATOR.splitAsStream(list).map(String::strip).map(Endpoint::parse);

@@ -15,10 +15,8 @@ final class RequestException extends Exception {
       Pattern.compile("NOQUORUM|UPSTREAMDOWN|LOADING|ERR (max number|the proxy is shutting down)");
   private static final Pattern REFUSAL = Pattern.compile("NOAUTH|WRONGPASS|ERR AUTH");
   private static final Pattern TOO_FEW_ANSWERS = Pattern.compile("NOQUORUM \\d");
-  private static final Pattern MAX_TTL =
-      Pattern.compile("ERR invalid expire time.* (\\d{1,12}) milliseconds");
-  private static final Pattern MAX_WAIT =
-      Pattern.compile("ERR timeout is out of range: at most (\\d{1,12}) milliseconds");
+  private static final Pattern MAX_TTL = Pattern.compile("MAXTTL (\\d{1,12})");
+  private static final Pattern MAX_WAIT = Pattern.compile("MAXWAIT (\\d{1,12})");
 
   enum Kind {
     /** The message is the proxy's error reply. */

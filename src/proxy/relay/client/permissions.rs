@@ -1,0 +1,162 @@
+//! Limits the lock commands of a client that has logged in to the upstream to what its user may do there.
+//!
+//! That user gets the locks whose keys it may `SET`, and the operator's commands if it may run `LASTSAVE`, which stands for
+//! `@admin`. It need not be allowed to read its own ACL, so the proxy *probes*: it sends requests without effect over the
+//! client's connection, ahead of a barrier. Most users may write any key, so one verdict covers all their locks.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use memchr::memmem;
+use tokio::time::Instant;
+
+use crate::command::{CommandError, LockCommand, printable};
+use crate::limits::{PROBED_KEYS, REASON_BYTES, UPSTREAM_CHECK_INTERVAL};
+use crate::relay::dial::{ANY_KEY_PROBE, DRAGONFLY_FIELD};
+use crate::router::main_lock;
+
+/// What a probe asks about.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) enum Subject {
+    /// Whether the server checks the ACL first, as Redis does, so that any other error shows a permission.
+    CheckOrder,
+    AnyKey,
+    Key(Bytes),
+    Admin,
+}
+
+/// What the verdicts say about a command.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Allowed,
+    Denied(Subject),
+    /// These must be probed first.
+    Unknown(Vec<Subject>),
+}
+
+/// The upstream's verdicts on one login.
+#[derive(Debug, Default)]
+pub(super) struct Permissions {
+    checks_acl_first: Option<bool>,
+    /// When the user was last allowed to write any key.
+    any_key: Option<Instant>,
+    is_restricted: bool,
+    /// When each other subject was last allowed.
+    allowed: HashMap<Subject, Instant>,
+    /// The failure of the last probes. Neither is kept for the next command, since the ACL may change.
+    denied: Option<Subject>,
+    error: Option<Bytes>,
+}
+
+impl Subject {
+    pub(super) fn probe(&self) -> Vec<&[u8]> {
+        match self {
+            Self::CheckOrder => vec![b"HELLO"],
+            Self::AnyKey => ANY_KEY_PROBE.to_vec(),
+            // The options contradict each other, which a server notices after the ACL.
+            Self::Key(key) => vec![b"SET", key, b"", b"NX", b"XX"],
+            Self::Admin => vec![b"LASTSAVE"],
+        }
+    }
+
+    pub(super) fn denial(&self, user: &[u8], command: &LockCommand) -> CommandError {
+        let action = match self {
+            Self::Key(key) => {
+                format!("use the '{}' lock: allow it to SET that key on the upstream", printable(key, REASON_BYTES))
+            }
+            _ => format!("run the '{}' command: give it @admin on the upstream", command.name()),
+        };
+        CommandError::NoPermission { user: printable(user, REASON_BYTES), action }
+    }
+}
+
+impl Permissions {
+    /// Decides by the recent verdicts.
+    pub(super) fn decide(&self, command: &LockCommand) -> Decision {
+        let now = Instant::now();
+        self.decide_by(command, |allowed_at| now < allowed_at + UPSTREAM_CHECK_INTERVAL)
+    }
+
+    /// Whether the last verdicts allow `command`, whatever their age. That is for an upstream that cannot be asked.
+    pub(super) fn has_allowed(&self, command: &LockCommand) -> bool {
+        let is_authenticated = self.any_key.is_some() || !self.allowed.is_empty();
+        is_authenticated && self.decide_by(command, |_| true) == Decision::Allowed
+    }
+
+    fn decide_by(&self, command: &LockCommand, is_recent: impl Fn(Instant) -> bool) -> Decision {
+        let mut needed = if command.is_for_operators() {
+            vec![Subject::Admin]
+        } else if !command.is_on_native_locks() || self.any_key.is_some_and(&is_recent) {
+            return Decision::Allowed;
+        } else if self.is_restricted {
+            let key = |name: &[u8]| Subject::Key(Bytes::copy_from_slice(main_lock(name).unwrap_or(name)));
+            command.resources().iter().map(|resource| key(resource.as_bytes())).collect()
+        } else {
+            vec![Subject::AnyKey]
+        };
+
+        needed.retain(|subject| !self.allowed.get(subject).copied().is_some_and(&is_recent));
+        match &self.denied {
+            _ if needed.is_empty() => Decision::Allowed,
+            Some(denied) if needed.contains(denied) => Decision::Denied(denied.clone()),
+            _ if self.checks_acl_first.is_none() => Decision::Unknown([vec![Subject::CheckOrder], needed].concat()),
+            _ => Decision::Unknown(needed),
+        }
+    }
+
+    /// Prepares for the probes of another command.
+    pub(super) fn begin(&mut self) {
+        (self.denied, self.error) = (None, None);
+        if self.allowed.len() > PROBED_KEYS {
+            self.allowed.clear();
+        }
+    }
+
+    /// Returns the encoded error that has left a probe without a verdict.
+    pub(super) fn error(&self) -> Option<&Bytes> {
+        self.error.as_ref()
+    }
+
+    /// Records the encoded `reply` to a probe.
+    pub(super) fn answered(&mut self, subject: Subject, reply: &[u8]) {
+        let is_error = reply.starts_with(b"-");
+        let has = |text: &[u8]| memmem::find(reply, text).is_some();
+
+        if subject == Subject::CheckOrder {
+            self.checks_acl_first = Some(!is_error && !has(DRAGONFLY_FIELD));
+        } else if reply.starts_with(b"-NOPERM") {
+            self.deny(subject);
+        } else if !is_error || self.has_passed_acl(reply) {
+            self.allow(subject);
+        } else {
+            self.error = Some(Bytes::copy_from_slice(reply));
+        }
+    }
+
+    /// Dragonfly checks the ACL last, just before it runs a command.
+    fn has_passed_acl(&self, error: &[u8]) -> bool {
+        let is_any = |errors: &[&[u8]]| errors.iter().any(|start| error.starts_with(start));
+        if self.checks_acl_first == Some(true) {
+            !is_any(&[b"-NOAUTH", b"-ERR unknown command"])
+        } else {
+            is_any(&[b"-ERR syntax error", b"-ERR Out of memory", b"-OOM"])
+        }
+    }
+
+    fn allow(&mut self, subject: Subject) {
+        if subject == Subject::AnyKey {
+            self.any_key = Some(Instant::now());
+        } else {
+            self.allowed.insert(subject, Instant::now());
+        }
+    }
+
+    fn deny(&mut self, subject: Subject) {
+        if subject == Subject::AnyKey {
+            (self.any_key, self.is_restricted) = (None, true);
+        } else {
+            self.allowed.remove(&subject);
+            self.denied = Some(subject);
+        }
+    }
+}
