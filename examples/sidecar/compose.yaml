@@ -3,6 +3,7 @@ services:
   proxy:
     image: redlock-proxy:0.10.0
     command:
+      # If the primaries have a password, use the mode 0660, and give both containers one group.
       - --set=listen=[{"address":"unix:/run/redlock-proxy/proxy.sock","mode":"0666"}]
       - --primary=lock-1.example:6379
       - --primary=lock-2.example:6379

@@ -1,7 +1,7 @@
 //! The errors for commands that are rejected before they have any effect.
 //!
 //! Where Redis has a message for the same error, ours matches it byte for byte, because clients compare them. Lock
-//! commands append their usage.
+//! commands append their usage. An error that reports a limit ends in a code for programs, such as `[MAXTTL 60000]`.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -79,7 +79,8 @@ pub enum CommandError {
     },
     /// The ttl exceeds the configured `max_ttl_ms`.
     #[error(
-        "MAXTTL {largest_ms} invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds; {RAISE}"
+        "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds; {RAISE} \
+         [MAXTTL {largest_ms}]"
     )]
     TtlTooLong {
         /// The command's name, in lower case.
@@ -92,8 +93,9 @@ pub enum CommandError {
     /// The ttl is within the configured `max_ttl_ms`, but that setting is not in effect yet, because some primary still
     /// stores a lower maximum.
     #[error(
-        "MAXTTL {largest_ms} invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds, until \
-         all primaries have learnt max_ttl_ms={configured_ms}, for which all of them must be connected"
+        "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds, until \
+         all primaries have learnt max_ttl_ms={configured_ms}, for which all of them must be connected \
+         [MAXTTL {largest_ms}]"
     )]
     TtlNotInForce {
         /// The command's name, in lower case.
@@ -255,7 +257,7 @@ pub enum CommandError {
     #[error("ERR timeout is negative")]
     TimeoutNegative,
     /// The wait timeout exceeds the configured maximum.
-    #[error("MAXWAIT {ms} timeout is out of range: at most {ms} milliseconds", ms = .0.as_millis())]
+    #[error("ERR timeout is out of range: at most {ms} milliseconds [MAXWAIT {ms}]", ms = .0.as_millis())]
     TimeoutRange(Duration),
     /// The count given with the `PERMITS` option is out of range.
     #[error("ERR PERMITS is out of range: 1 to {PERMITS}")]

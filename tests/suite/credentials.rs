@@ -63,7 +63,7 @@ async fn a_newline_in_a_secret_is_warned_of_at_start_and_in_check() {
     let warning = "REDLOCK_PROXY_PRIMARIES: primaries[0]: its password contains a line end";
     let check = run_program(PROXY, &["check"], &[(name, &url)]).await;
     assert!(check.status.success() && String::from_utf8_lossy(&check.stderr).contains(warning), "{check:?}");
-    let proxy = Proxy::start(PROXY, ProxyOptions::default().environment(name, url)).await;
+    let proxy = Proxy::start(PROXY, ProxyOptions::default().environment(name, url).password("own")).await;
     proxy.wait_for_log(warning).await;
     proxy.wait_for_log("authentication failed").await;
 }
@@ -152,7 +152,9 @@ async fn with_the_documented_acl_a_cluster_refuses_nothing() {
     let more = ["&{redlock:*", "+cluster|slots", "+cluster|info", "+cluster|getkeysinslot"];
     let seed = create_documented_user(&cluster[0], "redlock", &more).await;
     create_documented_user(&cluster[1], "redlock", &more).await;
-    let proxy = start(patient::<&str>([]).argument("--cluster").argument(seed).set("probe_interval_ms", 100)).await;
+    let proxy =
+        start(patient::<&str>([]).argument("--cluster").argument(seed).set("probe_interval_ms", 100).password("own"))
+            .await;
     exercise(&proxy, &cluster[0]).await;
     proxy.wait_for_log("cluster-require-full-coverage").await;
     assert_nothing_was_refused(&cluster[0]).await;

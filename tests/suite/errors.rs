@@ -39,9 +39,8 @@ fn times() -> Vec<Row> {
     }
     for number in ["3", "1", "0", "-1", "-9223372036854775808", "60001", "9223372036854775807"] {
         for (name, line) in [("rlock", format!("RLOCK k {number}")), ("rextend", format!("REXTEND k t {number}"))] {
-            let (code, advice) =
-                if number.starts_with(['6', '9']) { ("MAXTTL 60000", RAISE_MAX_TTL) } else { ("ERR", "") };
-            let error = format!("{code} invalid expire time in '{name}' command: 4 to 60000 milliseconds{advice}");
+            let advice = if number.starts_with(['6', '9']) { &format!("{RAISE_MAX_TTL} [MAXTTL 60000]") } else { "" };
+            let error = format!("ERR invalid expire time in '{name}' command: 4 to 60000 milliseconds{advice}");
             rows.push(row(&line, &error));
         }
     }

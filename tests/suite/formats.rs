@@ -287,7 +287,7 @@ async fn a_max_ttl_that_is_being_lowered_limits_ttls() {
     for scene in Scene::all("lowering") {
         let set = Opened::new(scene).await;
         let proxy = set.proxy().await;
-        assert!(proxy.command(&["RLOCK", "another", "3600001"]).await.is_error_with("MAXTTL 3600000"));
+        assert!(proxy.command(&["RLOCK", "another", "3600001"]).await.is_error_with("ERR invalid expire time"));
         assert_locks_go_on(&proxy, &set.scene).await;
         assert_eq!(proxy.counter("quarantines").await, 0);
     }

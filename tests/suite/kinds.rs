@@ -24,7 +24,7 @@ async fn a_request_that_disagrees_with_the_holders_is_refused() {
             assert_eq!(holder.call(&["RUNLOCK", &key, &held.token]).await, Value::Integer(1));
             let next = granted(&rival.read_reply().await);
             assert_eq!(rival.call(&["RUNLOCK", &key, &next.token]).await, Value::Integer(1));
-            no_primary_holds(&rig.fleet, &key).await;
+            no_primary_holds(rig.fleet, &key).await;
         }
     }
 }

@@ -48,7 +48,9 @@ async fn sighup_changes_max_ttl_for_connected_clients() {
         let configured = Configured::start("attempts: 3\n", options).await;
         let mut client = configured.proxy.connect().await;
         let refused = |most| {
-            format!("MAXTTL {most} invalid expire time in 'rlock' command: 4 to {most} milliseconds{RAISE_MAX_TTL}")
+            format!(
+                "ERR invalid expire time in 'rlock' command: 4 to {most} milliseconds{RAISE_MAX_TTL} [MAXTTL {most}]"
+            )
         };
         assert_eq!(client.call(&["RLOCK", "job", "300000"]).await, Value::error(refused(60_000)));
 
@@ -73,7 +75,7 @@ async fn sighup_says_why_a_raised_max_ttl_has_no_effect() {
     ] {
         let configured = Configured::start("fence_retention_ms: 60000\n", options).await;
         configured.reload("max_ttl_ms: 300000\nfence_retention_ms: 300000\n", reason).await;
-        assert!(configured.proxy.command(&["RLOCK", &unique_key("job"), "300000"]).await.is_error_with("MAXTTL"));
+        assert!(configured.proxy.command(&["RLOCK", &unique_key("job"), "300000"]).await.is_error_with("ERR invalid"));
     }
 }
 

@@ -67,6 +67,12 @@ impl From<Permits> for Sharer {
 }
 
 impl Token {
+    /// Returns the size of the semaphore, if this is a client's token for a permit that shows it.
+    pub fn semaphore_size(&self) -> Option<usize> {
+        let mut parts = self.as_bytes().rsplitn(2, |byte| *byte == b'.').filter(|_| self.is_permit());
+        size_in(parts.nth(1)?.last_chunk::<TOKEN_HEX_DIGITS>()?)
+    }
+
     /// Writes a semaphore's size into the `random` bytes of a permit's token.
     pub fn mark_size(random: &mut [u8; TOKEN_RANDOM_BYTES], size: Permits) {
         let word = SIZE_MARK << SIZE_BITS | u32::try_from(size.count()).unwrap_or(0);

@@ -20,6 +20,9 @@ use crate::primary::SingleRound;
 pub(super) struct Fallback {
     record: AdoptedRecord,
     evaluated: Evaluated,
+    /// A refusal names a holder that may have been withdrawn. So it is only for a take that has missed several grants, and
+    /// not for one that was merely delayed.
+    is_justified: bool,
 }
 
 /// What a take knows about the holders that have refused its attempts.
@@ -107,12 +110,18 @@ impl Execution<'_> {
     pub(super) fn fall_back(&mut self, reading: &Reading) -> Option<Evaluated> {
         let has_ended = reading.is_after(&self.taking.fallback.as_ref()?.record);
         let is_late = self.coordinator.clock().now().since(self.patience.began) > SafetyBounds::PROMPT;
-        self.taking.fallback.take_if(|_| has_ended && is_late && self.doubt.is_none()).map(|it| it.evaluated)
+        self.taking
+            .fallback
+            .take_if(|it| it.is_justified && has_ended && is_late && self.doubt.is_none())
+            .map(|it| it.evaluated)
     }
 
     fn prepare_fallback(&mut self, state: &GrantState) {
         if let Some(evaluated) = self.result_after_end(state) {
-            self.taking.fallback = Some(Box::new(Fallback { record: state.latest().clone(), evaluated }));
+            let record = state.latest().clone();
+            let has_missed = |earlier: &Fallback| earlier.is_justified || earlier.record.grant() != record.grant();
+            let is_justified = self.code.is_read_only() || self.taking.fallback.as_deref().is_some_and(has_missed);
+            self.taking.fallback = Some(Box::new(Fallback { record, evaluated, is_justified }));
         }
     }
 

@@ -18,6 +18,9 @@ use crate::limits::{PRIMARY_REPLY_BYTES, REASON_BYTES};
 /// Changes nothing, and succeeds only for a user that may write any key: no narrower pattern matches this one by chance.
 pub(crate) const ANY_KEY_PROBE: [&[u8]; 4] = [b"SET", b"\x7f6b1d0e4f redlock probe 93c7a25\x7f", b"", b"XX"];
 
+/// The values of two fields of `ACL GETUSER`, for a user with all rights.
+pub(crate) const ALL_RIGHTS: [&[u8]; 2] = [b"+@all", b"~*"];
+
 /// A field that only Dragonfly's reply to `HELLO` has.
 pub(crate) const DRAGONFLY_FIELD: &[u8] = b"dragonfly_version";
 

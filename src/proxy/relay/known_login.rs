@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use redlock_net::Conversation;
 use redlock_resp::Answer;
 
-use super::dial::{ANY_KEY_PROBE, query_internal};
+use super::dial::{ALL_RIGHTS, ANY_KEY_PROBE, query_internal};
 use super::{Credentials, OpenError};
 use crate::config::{DEFAULT_USER, Endpoint, constant_time_eq};
 
@@ -45,8 +45,14 @@ impl KnownLogin {
             return Ok(());
         }
 
-        let answer = query_internal(conversation, &ANY_KEY_PROBE).await;
-        let may_lock = match answer.map_err(|error| OpenError::system(&server.address, &error))? {
+        let failed = |error| OpenError::system(&server.address, &error);
+        let acl = query_internal(conversation, &[b"ACL", b"GETUSER", user.as_bytes()]).await.map_err(failed)?;
+        if shows_all_rights(&acl) {
+            *self.0.lock() = Some(Checked { login, may_lock: true });
+            return Ok(());
+        }
+
+        let may_lock = match query_internal(conversation, &ANY_KEY_PROBE).await.map_err(failed)? {
             Answer::Error(error) if error.starts_with(b"NOPERM") => false,
             // A replica, for example, tells nothing.
             Answer::Error(_) => return Ok(()),
@@ -58,7 +64,19 @@ impl KnownLogin {
 
     pub(super) fn note_failure(&self, error: &OpenError) {
         if error.refuses_password() {
-            *self.0.lock() = None;
+            self.forget();
         }
     }
+
+    /// The next health check probes the login again.
+    pub(crate) fn forget(&self) {
+        *self.0.lock() = None;
+    }
+}
+
+fn shows_all_rights(acl: &Answer) -> bool {
+    let Answer::Array(fields) = acl else { return false };
+    let has =
+        |rule: &&[u8]| fields.iter().any(|it| matches!(it, Answer::Bulk(text) | Answer::Status(text) if text == rule));
+    ALL_RIGHTS.iter().all(has)
 }

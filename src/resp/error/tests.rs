@@ -64,7 +64,7 @@ fn other_error_messages_are_stable() {
         (CommandError::TimeoutNegative, "ERR timeout is negative"),
         (
             CommandError::TimeoutRange(Duration::from_secs(3_600)),
-            "MAXWAIT 3600000 timeout is out of range: at most 3600000 milliseconds",
+            "ERR timeout is out of range: at most 3600000 milliseconds [MAXWAIT 3600000]",
         ),
         (CommandError::NotifyWithoutPushes, "ERR NOTIFY needs RESP3: send HELLO 3 first"),
         (CommandError::unknown_subcommand("client", b"NOPE"), "ERR unknown subcommand 'NOPE'. Try CLIENT HELP."),

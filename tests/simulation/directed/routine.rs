@@ -31,8 +31,10 @@ fn a_bare_majority_is_renewed_and_released_without_a_granter() {
         Slow(PROXIES, B, 4_000, EVER),
     ];
     for (kind, failure) in KINDS.into_iter().flat_map(|kind| failures.clone().map(|it| (kind, it))) {
-        for (renewal, hold) in [(Renewal::Never, 3_000), (Renewal::Plain, 12_000)] {
-            let holder = Client { kind, ttl: 10_000, renewal, hold: (hold, hold), is_balanced: true, ..ONCE };
+        for (renewal, hold) in [(Renewal::Never, 3_000), (Renewal::Plain, 12_000), (Renewal::Within, 12_000)] {
+            // Without `WITHIN`, only the proxy that has granted the lock knows that it is valid.
+            let is_balanced = renewal != Renewal::Plain || kind == Kind::Adopted;
+            let holder = Client { kind, ttl: 10_000, renewal, hold: (hold, hold), is_balanced, ..ONCE };
             let schedule = routine(16_000, without(C, 0, holder)).and([(1_000, failure.clone()), rival(15_000)]);
             expect(&schedule, |world| world.ledger.grants[0].released.is_some() && world.held() == 2);
         }

@@ -67,7 +67,9 @@ async fn an_upstreams_user_gets_the_locks_that_it_may_write() {
 async fn operators_commands_need_admin_on_the_upstream() {
     let upstream = guarded().await;
     set_user(&upstream, "application", "~* +@all -@admin").await;
+    set_user(&upstream, "fast", "~* +@fast").await;
     let proxy = in_front_of(&upstream, false).await;
+    assert_denied(&mut log_in(&proxy, "AUTH fast fast").await, "RLOCKS").await;
 
     let mut application = log_in(&proxy, "AUTH application application").await;
     assert_locks(&mut application).await;
@@ -104,11 +106,22 @@ async fn an_unrestricted_login_is_not_probed_for_each_lock() {
     let mut client = proxy.connect().await;
     assert_locks(&mut client).await;
 
-    let probes = upstream.calls("set").await;
+    let probes = upstream.calls("echo").await;
     for _ in 0..50 {
         assert_locks(&mut client).await;
     }
-    assert!(upstream.calls("set").await - probes < 5);
+    assert!(upstream.calls("echo").await - probes < 5);
+}
+
+#[tokio::test]
+async fn a_user_with_all_rights_locks_while_the_upstream_takes_no_writes() {
+    let (master, mut upstream) = (guarded().await, guarded().await);
+    let proxy = start(options().await.set("upstream", upstream.address()).upstream_password(UPSTREAM_PASSWORD)).await;
+    upstream.config_set("masterauth", UPSTREAM_PASSWORD).await;
+    upstream.replicate(&master).await;
+
+    assert_locks(&mut proxy.connect().await).await;
+    assert_eq!(upstream.calls("set").await, 0);
 }
 
 #[tokio::test]
@@ -130,9 +143,9 @@ async fn the_password_in_upstream_keeps_locks_in_an_outage() {
         let (proxy, key) = (in_front_of(&upstream, sharing).await, unique_key("job"));
         let lock = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
         if is_frozen {
-            upstream.pause()
+            upstream.pause();
         } else {
-            upstream.kill()
+            upstream.kill();
         }
 
         for login in ["AUTH secret", "AUTH default secret", "HELLO 3 AUTH default secret SETNAME holder"] {
@@ -145,9 +158,9 @@ async fn the_password_in_upstream_keeps_locks_in_an_outage() {
         let mut client = log_in(&proxy, "AUTH secret").await;
         assert!(call(&mut client, "RPRIMARIES BEGIN NOW").await.is_error_with("UPSTREAMDOWN"));
         if is_frozen {
-            upstream.resume()
+            upstream.resume();
         } else {
-            upstream.restart().await
+            upstream.restart().await;
         }
         assert_eq!(call(&mut client, "SET customer private").await, Value::ok(), "the login is sent later");
     }
@@ -188,7 +201,7 @@ async fn a_user_of_the_proxy_needs_the_right_to_relay() {
         assert_denied(&mut worker, command).await;
     }
     let adopted = format!("SET adopted:{} me NX PX 1000", unique_key("job"));
-    for command in ["PING", "SELECT 0", "CLIENT SETNAME worker", "INFO redlock", &adopted] {
+    for command in ["PING", "SELECT 0", "CLIENT SETNAME worker", "INFO redlock", &adopted, "SCRIPT LOAD return"] {
         assert!(!call(&mut worker, command).await.is_error(), "{command}");
     }
     assert_locks(&mut worker).await;

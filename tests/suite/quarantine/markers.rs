@@ -101,10 +101,10 @@ async fn no_ttl_is_longer_than_every_marker_allows() {
     let long = Proxy::start(PROXY, Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 90_000)).await;
     for (verb, arguments) in [("rlock", ["job", "5001"].as_slice()), ("rextend", &["job", "token", "5001"])] {
         let words: Vec<&str> = [verb].iter().chain(arguments).copied().collect();
-        let expected = format!("MAXTTL 5000 invalid expire time in '{verb}' command: 4 to 5000 milliseconds");
-        assert_eq!(short.command(&words).await, Value::error(format!("{expected}{RAISE_MAX_TTL}")));
+        let expected = format!("ERR invalid expire time in '{verb}' command: 4 to 5000 milliseconds");
+        assert_eq!(short.command(&words).await, Value::error(format!("{expected}{RAISE_MAX_TTL} [MAXTTL 5000]")));
         let until = "until all primaries have learnt max_ttl_ms=90000, for which all of them must be connected";
-        assert_eq!(long.command(&words).await, Value::error(format!("{expected}, {until}")));
+        assert_eq!(long.command(&words).await, Value::error(format!("{expected}, {until} [MAXTTL 5000]")));
     }
     // The second proxy warns its operator at startup, and RPRIMARIES shows the limit that is in force.
     long.wait_for_log("max_ttl_ms is not in force").await;

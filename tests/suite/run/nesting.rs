@@ -112,7 +112,7 @@ async fn a_turn_that_a_job_has_left_delays_no_step_of_the_next() {
 
 #[tokio::test]
 async fn a_nested_run_of_another_kind_says_so() {
-    for (outer, inner) in [("", "--permits 2"), ("--permits 2", "")] {
+    for (outer, inner) in [("", "--permits 2"), ("--permits 2", ""), ("--permits 2", "--permits 3")] {
         let ended = under_lock(outer, &format!(r#"$RUN --wait 1h {inner} "$KEY" true"#)).await;
         assert!(ended.status == Some(64) && ended.errors.contains("the same --permits"), "{ended:?}");
     }

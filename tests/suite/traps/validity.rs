@@ -220,9 +220,8 @@ async fn ttl_without_validity_after_drift_is_refused() {
             for (verb, command) in [("rlock", &["RLOCK", "job"][..]), ("rextend", &["REXTEND", "job", "token"])] {
                 let refused = client.call(&[command, &[&ttl]].concat()).await;
                 let is_too_long = ttl.parse().is_ok_and(|ttl: i64| ttl > 60_000);
-                let (code, advice) = if is_too_long { ("MAXTTL 60000", RAISE_MAX_TTL) } else { ("ERR", "") };
-                let expected =
-                    format!("{code} invalid expire time in '{verb}' command: {smallest} to 60000 milliseconds");
+                let advice = if is_too_long { &format!("{RAISE_MAX_TTL} [MAXTTL 60000]") } else { "" };
+                let expected = format!("ERR invalid expire time in '{verb}' command: {smallest} to 60000 milliseconds");
                 assert_eq!(refused, Value::error(expected + advice), "{ttl}");
             }
         }

@@ -97,16 +97,8 @@ impl RequestError {
     /// Returns the caller's error, if this one is known to be permanent.
     pub(crate) fn permanent(&self) -> Option<Error> {
         const DENIED: &[&str] = &["NOPERM", "DENIED", "ERR unknown command"];
-        const INVALID: &[&str] = &[
-            "MAXTTL",
-            "MAXWAIT",
-            "ERR invalid",
-            "ERR key is",
-            "ERR names beginning",
-            "ERR value is",
-            "ERR wrong number",
-            "ERR syntax",
-        ];
+        const INVALID: &[&str] =
+            &["ERR invalid", "ERR key is", "ERR names beginning", "ERR value is", "ERR wrong number", "ERR syntax"];
 
         if self.is_refusal() || self.starts_with(DENIED) {
             return Some(Error::Denied(self.to_string()));
@@ -127,11 +119,10 @@ impl RequestError {
     }
 }
 
-/// Returns the limit that follows `code` in an error reply, if the reply has that code.
+/// Returns the limit in an error reply that ends in `[CODE milliseconds]`.
 pub fn limit_in(reply: &str, code: &str) -> Option<Duration> {
-    let mut words = reply.split(' ');
-    words.next().filter(|first| *first == code)?;
-    words.next()?.parse().ok().map(Duration::from_millis)
+    let (_, ending) = reply.strip_suffix(']')?.rsplit_once('[')?;
+    ending.strip_prefix(code)?.trim_start().parse().ok().map(Duration::from_millis)
 }
 
 #[cfg(test)]
@@ -157,7 +148,7 @@ mod tests {
 
         let invalid = "ERR invalid expire time in 'rlock' command: 4 to 60000 milliseconds";
         assert_eq!(reply(invalid).permanent(), Some(Error::Invalid(invalid.to_owned())));
-        let too_long = reply("MAXWAIT 3600000 in any words");
+        let too_long = reply("ERR in any words [MAXWAIT 3600000]");
         assert_eq!(too_long.max_wait(), Some(Duration::from_secs(3_600)));
     }
 }

@@ -160,6 +160,9 @@ impl Count for Extending {
         self.votes.handle_vote(node, if is_late { ExtendVote::Unknown } else { vote });
         let verdict = self.verdict();
         self.is_extended = verdict == Some(ExtendVerdict::Extended);
+        if let Some(lock) = self.lock.as_ref().filter(|_| self.is_extended && !was_decided) {
+            lock.remember(self.window);
+        }
         self.should_reclaim = self.is_extended && (!was_decided || vote == ExtendVote::Reclaimable);
         verdict.is_some()
     }
@@ -174,16 +177,15 @@ impl Count for Extending {
 
         let reclaimable = if mem::take(&mut self.should_reclaim) { self.votes.reclaimable() } else { NodeSet::EMPTY };
         let missing = self.missing;
-        let window = self.window;
+        let ttl = self.window.ttl;
         if !self.is_extended || reclaimable.is_empty() && missing.is_empty() {
             return None;
         }
         // Only one repair is started.
         let lock = if missing.is_empty() { self.lock.clone() } else { self.lock.take() }?;
         Some(Box::new(move || {
-            lock.reclaim(reclaimable, window.ttl);
+            lock.reclaim(reclaimable, ttl);
             if !missing.is_empty() {
-                lock.remember(window);
                 lock.repair(missing, None);
             }
         }))

@@ -210,7 +210,7 @@ impl Repairable {
         valid_until.map(|until| self.rescue_until(until)).is_some()
     }
 
-    /// Remembers the validity of a grant or a renewal that some member has missed.
+    /// Remembers the validity of a renewal, or of a grant that some member has missed.
     pub(crate) fn remember(&self, window: ValidityWindow) {
         let Coordinator { clock, keeping: Keeping { repairs, .. }, .. } = &*self.coordinator;
         let now = clock.now();

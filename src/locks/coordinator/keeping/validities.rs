@@ -1,4 +1,4 @@
-//! Remembers the validities that this proxy has reported for locks that some member lacks.
+//! Remembers the validities that this proxy has reported for renewals, and for grants that some member has missed.
 //!
 //! A lone record may be a holder's, or be left from a lock that has expired and has had other holders since. So a renewal
 //! starts a rescue only while its lock is known to be valid. `WITHIN` and `SESSION` show that. Other renewals rest on this

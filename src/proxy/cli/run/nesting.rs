@@ -5,8 +5,8 @@
 //! killed job leaves delays no later job. A step's own nested jobs join its turn too, and take the next.
 //!
 //! If the inherited token no longer holds the lock, the nested `run` requests the lock as usual. It exits with 64 if it
-//! needs an exclusive lock and the outer one is shared, has `--fence` and the outer one has no fencing token, or if only
-//! one of them has `--permits`.
+//! needs an exclusive lock and the outer one is shared, has `--fence` and the outer one has no fencing token, or if their
+//! `--permits` differ.
 
 use std::env;
 use std::future::pending;
@@ -153,7 +153,8 @@ async fn join(
     let Request { key, times, options, .. } = *request;
     for JobLock { token, fence, .. } in inherited().into_iter().filter(|lock| lock.key == key) {
         let Ok(parsed) = Token::new(&token) else { continue };
-        let is_same_kind = parsed.is_permit() == options.permits.is_some();
+        let has_other_size = parsed.semaphore_size().is_some_and(|size| Some(size) != options.permits.map(usize::from));
+        let is_same_kind = parsed.is_permit() == options.permits.is_some() && !has_other_size;
         // Parallel jobs under one permit would exceed the limit.
         if is_same_kind && parsed.is_permit() && !inherits_permit {
             continue;
@@ -167,7 +168,7 @@ async fn join(
         let Value::Int(millis @ 0..) = reply else { continue };
         let mismatch = |text: &str| Err(Failure::Invalid(format!("an outer `run` holds this lock {text}")));
         if !is_same_kind {
-            return mismatch("as another kind: give both the same --permits, or use another name");
+            return mismatch("as another kind or size: give both the same --permits, or use another name");
         }
         if parsed.is_shared() && !options.shared {
             return mismatch("with --shared, which cannot be upgraded: remove --shared there, or add it here");

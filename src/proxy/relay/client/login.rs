@@ -19,6 +19,11 @@ impl UpstreamRelay {
     /// Refuses a request for the upstream if the client's user lacks the right.
     pub(super) fn refuse_relaying(&mut self, session: &SessionView<'_>, head: &Head) -> Option<RelayStep> {
         let user = session.connection.user().filter(|user| !user.rights.relay && !is_connection_command(head))?;
+        // Lock libraries load their scripts first. That runs nothing.
+        let may_adopt = self.interceptor.is_some() && !user.rights.lock.is_empty();
+        if may_adopt && head.word(0) == b"script" && matches!(head.word(1), b"load" | b"exists") {
+            return None;
+        }
         if !self.can_accept_local(session) {
             self.arm_reply_deadline();
             return Some(RelayStep::Wait);
@@ -48,10 +53,14 @@ impl UpstreamRelay {
             Route::Lock(command)
                 if self.upstream_auth.authenticated && !self.needs_no_confirmation(session.connection) =>
             {
-                self.permissions.as_deref().unwrap_or(&Permissions::default()).decide(command)
+                self.permissions.as_deref().unwrap_or(&Permissions::default()).decide(self.upstream_user(), command)
             }
             _ => Decision::Allowed,
         }
+    }
+
+    fn upstream_user(&self) -> &[u8] {
+        self.client_state.identity().credentials.login().map_or(DEFAULT_USER.as_bytes(), |(user, _)| user)
     }
 
     /// Whether `pending` needs no probe.
@@ -76,12 +85,17 @@ impl UpstreamRelay {
 
     /// Runs or refuses `pending` after its barrier. Returns `None` if it needs further probes.
     pub(super) fn permit(&mut self, session: &SessionView<'_>, pending: Route) -> Option<RelayEvent> {
+        if self.permissions.as_ref().is_some_and(|it| it.is_restricted_to_some_keys()) && self.has_known_login() {
+            self.upstreams.known_login().forget();
+        }
+
         let error = self.permissions.as_ref().and_then(|permissions| permissions.error());
         match (self.decide(session, &pending), &pending, error) {
             (Decision::Denied(subject), Route::Lock(command), _) => {
-                let credentials = &self.client_state.identity().credentials;
-                let user = credentials.login().map_or(DEFAULT_USER.as_bytes(), |(user, _)| user);
-                Some(RelayEvent::refuse(subject.denial(user, command)))
+                Some(RelayEvent::refuse(subject.denial(self.upstream_user(), command)))
+            }
+            (Decision::Unknown(_), _, Some(_)) if self.is_permitted_in_outage(&pending) => {
+                Some(RelayEvent::Routed(pending))
             }
             (Decision::Unknown(_), _, Some(error)) => Some(RelayEvent::ReplyEncoded(BytesMut::from(&error[..]))),
             (Decision::Unknown(_), ..) if self.mode.needs_barrier() => Some(self.lose()),

@@ -1,8 +1,10 @@
 //! Limits the lock commands of a client that has logged in to the upstream to what its user may do there.
 //!
-//! That user gets the locks whose keys it may `SET`, and the operator's commands if it may run `LASTSAVE`, which stands for
-//! `@admin`. It need not be allowed to read its own ACL, so the proxy *probes*: it sends requests without effect over the
-//! client's connection, ahead of a barrier. Most users may write any key, so one verdict covers all their locks.
+//! That user gets the locks whose keys it may `SET`, and the operator's commands if it has `@admin`. The proxy *probes* for
+//! that: it sends requests without effect over the client's connection, ahead of a barrier.
+//!
+//! The usual user has all rights, and reads that in its own ACL. Any other is probed with `SET`, which a pause of writes
+//! delays, and which a Dragonfly that is loading or is a replica leaves without a verdict.
 
 use std::collections::HashMap;
 
@@ -12,17 +14,23 @@ use tokio::time::Instant;
 
 use crate::command::{CommandError, LockCommand, printable};
 use crate::limits::{PROBED_KEYS, REASON_BYTES, UPSTREAM_CHECK_INTERVAL};
-use crate::relay::dial::{ANY_KEY_PROBE, DRAGONFLY_FIELD};
+use crate::relay::dial::{ALL_RIGHTS, ANY_KEY_PROBE, DRAGONFLY_FIELD};
 use crate::router::main_lock;
+
+/// Together they stand for `@admin`. One of them is also in `@fast`, and the other in `@slow`.
+const ADMIN_COMMANDS: [&[&[u8]]; 2] = [&[b"LASTSAVE"], &[b"SLOWLOG", b"LEN"]];
 
 /// What a probe asks about.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Subject {
     /// Whether the server checks the ACL first, as Redis does, so that any other error shows a permission.
     CheckOrder,
+    /// Whether the user of this name has all rights. Only an administrator may ask, so a wrong name gains nothing.
+    Everything(Bytes),
     AnyKey,
     Key(Bytes),
-    Admin,
+    /// One of [`ADMIN_COMMANDS`].
+    Admin(&'static [&'static [u8]]),
 }
 
 /// What the verdicts say about a command.
@@ -38,9 +46,10 @@ pub(super) enum Decision {
 #[derive(Debug, Default)]
 pub(super) struct Permissions {
     checks_acl_first: Option<bool>,
-    /// When the user was last allowed to write any key.
+    /// When the user last had all rights, and when it was last allowed to write any key.
+    everything: Option<Instant>,
     any_key: Option<Instant>,
-    is_restricted: bool,
+    reach: Reach,
     /// When each other subject was last allowed.
     allowed: HashMap<Subject, Instant>,
     /// The failure of the last probes. Neither is kept for the next command, since the ACL may change.
@@ -48,14 +57,24 @@ pub(super) struct Permissions {
     error: Option<Bytes>,
 }
 
+/// The widest right that a probe has not ruled out.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Reach {
+    #[default]
+    Everything,
+    AnyKey,
+    SomeKeys,
+}
+
 impl Subject {
     pub(super) fn probe(&self) -> Vec<&[u8]> {
         match self {
             Self::CheckOrder => vec![b"HELLO"],
+            Self::Everything(user) => vec![b"ACL", b"GETUSER", user],
             Self::AnyKey => ANY_KEY_PROBE.to_vec(),
             // The options contradict each other, which a server notices after the ACL.
             Self::Key(key) => vec![b"SET", key, b"", b"NX", b"XX"],
-            Self::Admin => vec![b"LASTSAVE"],
+            Self::Admin(words) => words.to_vec(),
         }
     }
 
@@ -72,23 +91,30 @@ impl Subject {
 
 impl Permissions {
     /// Decides by the recent verdicts.
-    pub(super) fn decide(&self, command: &LockCommand) -> Decision {
+    pub(super) fn decide(&self, user: &[u8], command: &LockCommand) -> Decision {
         let now = Instant::now();
-        self.decide_by(command, |allowed_at| now < allowed_at + UPSTREAM_CHECK_INTERVAL)
+        self.decide_by(user, command, |allowed_at| now < allowed_at + UPSTREAM_CHECK_INTERVAL)
     }
 
     /// Whether the last verdicts allow `command`, whatever their age. That is for an upstream that cannot be asked.
     pub(super) fn has_allowed(&self, command: &LockCommand) -> bool {
-        let is_authenticated = self.any_key.is_some() || !self.allowed.is_empty();
-        is_authenticated && self.decide_by(command, |_| true) == Decision::Allowed
+        let is_authenticated = self.everything.or(self.any_key).is_some() || !self.allowed.is_empty();
+        is_authenticated && self.decide_by(b"", command, |_| true) == Decision::Allowed
     }
 
-    fn decide_by(&self, command: &LockCommand, is_recent: impl Fn(Instant) -> bool) -> Decision {
-        let mut needed = if command.is_for_operators() {
-            vec![Subject::Admin]
-        } else if !command.is_on_native_locks() || self.any_key.is_some_and(&is_recent) {
+    fn decide_by(&self, user: &[u8], command: &LockCommand, is_recent: impl Fn(Instant) -> bool) -> Decision {
+        let needs_right = command.is_for_operators() || command.is_on_native_locks();
+        if !needs_right || self.everything.is_some_and(&is_recent) {
             return Decision::Allowed;
-        } else if self.is_restricted {
+        }
+
+        let mut needed = if self.reach == Reach::Everything {
+            vec![Subject::Everything(Bytes::copy_from_slice(user))]
+        } else if command.is_for_operators() {
+            ADMIN_COMMANDS.map(Subject::Admin).into()
+        } else if self.any_key.is_some_and(&is_recent) {
+            return Decision::Allowed;
+        } else if self.reach == Reach::SomeKeys {
             let key = |name: &[u8]| Subject::Key(Bytes::copy_from_slice(main_lock(name).unwrap_or(name)));
             command.resources().iter().map(|resource| key(resource.as_bytes())).collect()
         } else {
@@ -102,6 +128,10 @@ impl Permissions {
             _ if self.checks_acl_first.is_none() => Decision::Unknown([vec![Subject::CheckOrder], needed].concat()),
             _ => Decision::Unknown(needed),
         }
+    }
+
+    pub(super) fn is_restricted_to_some_keys(&self) -> bool {
+        self.reach == Reach::SomeKeys
     }
 
     /// Prepares for the probes of another command.
@@ -124,6 +154,9 @@ impl Permissions {
 
         if subject == Subject::CheckOrder {
             self.checks_acl_first = Some(!is_error && !has(DRAGONFLY_FIELD));
+        } else if matches!(subject, Subject::Everything(_)) {
+            self.everything = shows_all_rights(reply).then(Instant::now);
+            self.reach = if self.everything.is_some() { Reach::Everything } else { Reach::AnyKey };
         } else if reply.starts_with(b"-NOPERM") {
             self.deny(subject);
         } else if !is_error || self.has_passed_acl(reply) {
@@ -153,10 +186,16 @@ impl Permissions {
 
     fn deny(&mut self, subject: Subject) {
         if subject == Subject::AnyKey {
-            (self.any_key, self.is_restricted) = (None, true);
+            (self.any_key, self.reach) = (None, Reach::SomeKeys);
         } else {
             self.allowed.remove(&subject);
             self.denied = Some(subject);
         }
     }
+}
+
+/// Takes the encoded reply to `ACL GETUSER`. Redis has bulk strings there, and Dragonfly simple ones.
+fn shows_all_rights(reply: &[u8]) -> bool {
+    let lines = || reply.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
+    ALL_RIGHTS.iter().all(|rule| lines().any(|line| line == *rule || line.strip_prefix(b"+") == Some(rule)))
 }

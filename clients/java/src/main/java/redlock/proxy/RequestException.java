@@ -15,8 +15,8 @@ final class RequestException extends Exception {
       Pattern.compile("NOQUORUM|UPSTREAMDOWN|LOADING|ERR (max number|the proxy is shutting down)");
   private static final Pattern REFUSAL = Pattern.compile("NOAUTH|WRONGPASS|ERR AUTH");
   private static final Pattern TOO_FEW_ANSWERS = Pattern.compile("NOQUORUM \\d");
-  private static final Pattern MAX_TTL = Pattern.compile("MAXTTL (\\d{1,12})");
-  private static final Pattern MAX_WAIT = Pattern.compile("MAXWAIT (\\d{1,12})");
+  private static final Pattern MAX_TTL = Pattern.compile("\\[MAXTTL (\\d{1,12})]$");
+  private static final Pattern MAX_WAIT = Pattern.compile("\\[MAXWAIT (\\d{1,12})]$");
 
   enum Kind {
     /** The message is the proxy's error reply. */
@@ -96,6 +96,6 @@ final class RequestException extends Exception {
 
   private long limit(Pattern pattern) {
     Matcher match = pattern.matcher(getMessage());
-    return match.lookingAt() ? MILLISECONDS.toNanos(Long.parseLong(match.group(1))) : Time.FOREVER;
+    return match.find() ? MILLISECONDS.toNanos(Long.parseLong(match.group(1))) : Time.FOREVER;
   }
 }

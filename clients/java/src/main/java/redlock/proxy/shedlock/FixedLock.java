@@ -49,7 +49,7 @@ final class FixedLock extends TaskLock {
       atLeast = acquire(client, key, shortTtl, configuration);
       atMost = atLeast.flatMap(held -> acquire(client, key + RUNNING, longTtl, configuration));
     } catch (LockException e) {
-      boolean isTooLong = e.getMessage().contains("MAXTTL");
+      boolean isTooLong = e.getMessage().contains("[MAXTTL ");
       throw isTooLong ? new LockException(e.getMessage() + ". " + REMEDIES, e.getCause()) : e;
     } finally {
       if (atMost.isEmpty()) {
