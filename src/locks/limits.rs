@@ -55,7 +55,7 @@ pub const BULK_REPAIRS: usize = 1_000;
 /// Number of recent releases that are remembered, to spare their locks a repair. It is far above the number of locks
 /// whose last vote a stalled primary can hold back, and takes 1 MB.
 pub const REPAIR_RELEASES: usize = 262_144;
-/// Number of locks that some member lacks, and whose validity is remembered. They take 256 KB.
+/// Number of locks in each of the two caches of validities. One takes 256 KB.
 pub const REMEMBERED_VALIDITIES: usize = 32_768;
 /// How long after its grant a lock is first repaired, by when most are released, and the pause between tries.
 pub const REPAIR_DELAY: Duration = Duration::from_millis(100);

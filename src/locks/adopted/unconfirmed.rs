@@ -20,9 +20,6 @@ use crate::primary::SingleRound;
 pub(super) struct Fallback {
     record: AdoptedRecord,
     evaluated: Evaluated,
-    /// A refusal names a holder that may have been withdrawn. So it is only for a take that has missed several grants, and
-    /// not for one that was merely delayed.
-    is_justified: bool,
 }
 
 /// What a take knows about the holders that have refused its attempts.
@@ -109,19 +106,20 @@ impl Execution<'_> {
     /// Returns the [`Fallback`], if `reading` shows that its grant has ended, and the command is no longer prompt.
     pub(super) fn fall_back(&mut self, reading: &Reading) -> Option<Evaluated> {
         let has_ended = reading.is_after(&self.taking.fallback.as_ref()?.record);
-        let is_late = self.coordinator.clock().now().since(self.patience.began) > SafetyBounds::PROMPT;
-        self.taking
-            .fallback
-            .take_if(|it| it.is_justified && has_ended && is_late && self.doubt.is_none())
-            .map(|it| it.evaluated)
+        let is_due = has_ended && self.is_late() && self.doubt.is_none();
+        self.taking.fallback.take_if(|_| is_due).map(|it| it.evaluated)
     }
 
+    fn is_late(&self) -> bool {
+        self.coordinator.clock().now().since(self.patience.began) > SafetyBounds::PROMPT
+    }
+
+    /// A refusal may name a grant that was withdrawn. So it is only for a take that still misses grants when it is late,
+    /// and not for one that was merely delayed.
     fn prepare_fallback(&mut self, state: &GrantState) {
-        if let Some(evaluated) = self.result_after_end(state) {
-            let record = state.latest().clone();
-            let has_missed = |earlier: &Fallback| earlier.is_justified || earlier.record.grant() != record.grant();
-            let is_justified = self.code.is_read_only() || self.taking.fallback.as_deref().is_some_and(has_missed);
-            self.taking.fallback = Some(Box::new(Fallback { record, evaluated, is_justified }));
+        let is_needed = self.code.is_read_only() || self.is_late();
+        if let Some(evaluated) = is_needed.then(|| self.result_after_end(state)).flatten() {
+            self.taking.fallback = Some(Box::new(Fallback { record: state.latest().clone(), evaluated }));
         }
     }
 

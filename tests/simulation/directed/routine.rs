@@ -163,7 +163,8 @@ fn a_proxy_that_did_not_watch_refutes_no_step() {
 #[test]
 fn a_bare_majority_outlives_the_removal_of_a_granter() {
     for kind in KINDS {
-        let holder = Client { kind, ttl: 10_000, renewal: Renewal::Plain, hold: (12_000, 12_000), ..ONCE };
+        // The restarted proxies remember no validity.
+        let holder = Client { kind, ttl: 10_000, renewal: Renewal::Within, hold: (12_000, 12_000), ..ONCE };
         let events = [(0, Run(holder)), (1_000, Call(C, "DEL lock#0")), (1_000, ChangeMembers(B | C, PROXIES))];
         expect(&routine(14_000, events), |world| {
             world.truth.sets[0].listed == B | C && world.ledger.grants[0].released.is_some()

@@ -1,5 +1,7 @@
 //! "Once all members answer again, the set recovers without an operator." Also runs the checks that need a whole history.
 
+use redlock_locks::lock::Token;
+
 use super::pauses::FIRST_PROBE;
 use super::records::Record;
 use super::{Excuse, Key, Lock, Oracle, Standing};
@@ -152,8 +154,17 @@ impl World {
             self.any_proxy(set, |proxy| (majority..majority + proxy.extra_votes).contains(&copies))
         };
 
+        let follows_its_release = |it: &Record| {
+            let is_released = |other: &&Record| other.is_placeholder() && other.until <= it.from;
+            let ended = records()
+                .filter(is_released)
+                .filter(|other| Token::grant_in(&other.value) == Token::grant_in(&it.value));
+            it.is_from("acquire") && ended.count() >= majority
+        };
+
         Excuse::first([
             (records().any(|it| it.is_from("rescue")), Excuse::MissedRelease),
+            (records().any(follows_its_release), Excuse::DelayedAcquire),
             (records().any(is_shortened), Excuse::EarlyExpiry),
             (records().any(is_below_quorum), Excuse::LargerQuorum),
             (self.truth.sets[set].revived_at.is_some_and(|revived| revived <= at), Excuse::PreviousMembers),

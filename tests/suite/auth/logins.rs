@@ -64,6 +64,14 @@ async fn an_upstreams_user_gets_the_locks_that_it_may_write() {
 }
 
 #[tokio::test]
+async fn a_selector_that_reads_all_keys_gives_no_lock() {
+    let upstream = Server::start(Kind::Redis, ServerOptions::default()).await;
+    set_user(&upstream, "shop", "~shop:* +@all (~* +@read)").await;
+    let proxy = start(options().await.set("upstream", upstream.address())).await;
+    assert_denied(&mut log_in(&proxy, "AUTH shop shop").await, "RLOCK payroll 1000").await;
+}
+
+#[tokio::test]
 async fn operators_commands_need_admin_on_the_upstream() {
     let upstream = guarded().await;
     set_user(&upstream, "application", "~* +@all -@admin").await;

@@ -369,7 +369,7 @@ impl AcquireState {
         let origin = Origin { started: round.window.started, quorum: round.quorum, refused };
         let window = round.window;
         Some(Box::new(move || {
-            lock.remember(window);
+            lock.remember_missed(window);
             if !refused.is_empty() {
                 lock.clone().clear_obstruction(refused);
             }

@@ -161,7 +161,7 @@ impl Count for Extending {
         let verdict = self.verdict();
         self.is_extended = verdict == Some(ExtendVerdict::Extended);
         if let Some(lock) = self.lock.as_ref().filter(|_| self.is_extended && !was_decided) {
-            lock.remember(self.window);
+            lock.remember_renewal(self.window);
         }
         self.should_reclaim = self.is_extended && (!was_decided || vote == ExtendVote::Reclaimable);
         verdict.is_some()
@@ -177,15 +177,16 @@ impl Count for Extending {
 
         let reclaimable = if mem::take(&mut self.should_reclaim) { self.votes.reclaimable() } else { NodeSet::EMPTY };
         let missing = self.missing;
-        let ttl = self.window.ttl;
+        let window = self.window;
         if !self.is_extended || reclaimable.is_empty() && missing.is_empty() {
             return None;
         }
         // Only one repair is started.
         let lock = if missing.is_empty() { self.lock.clone() } else { self.lock.take() }?;
         Some(Box::new(move || {
-            lock.reclaim(reclaimable, ttl);
+            lock.reclaim(reclaimable, window.ttl);
             if !missing.is_empty() {
+                lock.remember_missed(window);
                 lock.repair(missing, None);
             }
         }))

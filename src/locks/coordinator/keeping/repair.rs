@@ -62,7 +62,9 @@ pub(crate) struct Repairs {
     count: AtomicUsize,
     numbers: AtomicU64,
     released: Released,
-    validities: Validities,
+    /// Those of locks that some member has missed are kept apart, so that ordinary renewals cannot displace them.
+    missed: Validities,
+    renewed: Validities,
     /// All repairs share the primaries with the clients as if they were one more client.
     presence: ClientPresence,
     turns: Turns,
@@ -142,7 +144,8 @@ impl Coordinator {
         let hash = hash_of(resource, token);
         let (slot, mark) = self.keeping.repairs.released.entry(hash);
         slot.store(mark, Ordering::Relaxed);
-        self.keeping.repairs.validities.remove(hash);
+        self.keeping.repairs.missed.remove(hash);
+        self.keeping.repairs.renewed.remove(hash);
 
         if self.keeping.repairs.count.load(Ordering::SeqCst) > 0 {
             self.keeping.repairs.with(|running| running.remove(&name(resource, token)));
@@ -205,19 +208,28 @@ impl Repairable {
     /// lock is not known to be valid.
     pub(super) fn rescue_if_valid(self, deadline: Option<Moment>) -> bool {
         let Self { coordinator, resource, token } = &self;
-        let remembered = coordinator.keeping.repairs.validities.get(hash_of(resource, token));
+        let (repairs, hash) = (&coordinator.keeping.repairs, hash_of(resource, token));
+        let remembered = repairs.missed.get(hash).max(repairs.renewed.get(hash));
         let valid_until = deadline.max(remembered).filter(|until| coordinator.clock.now() < *until);
         valid_until.map(|until| self.rescue_until(until)).is_some()
     }
 
-    /// Remembers the validity of a renewal, or of a grant that some member has missed.
-    pub(crate) fn remember(&self, window: ValidityWindow) {
+    /// Remembers the validity of a grant or a renewal that some member has missed.
+    pub(crate) fn remember_missed(&self, window: ValidityWindow) {
+        self.remember_in(&self.coordinator.keeping.repairs.missed, window);
+    }
+
+    pub(super) fn remember_renewal(&self, window: ValidityWindow) {
+        self.remember_in(&self.coordinator.keeping.repairs.renewed, window);
+    }
+
+    fn remember_in(&self, validities: &Validities, window: ValidityWindow) {
         let Coordinator { clock, keeping: Keeping { repairs, .. }, .. } = &*self.coordinator;
         let now = clock.now();
         let hash = hash_of(&self.resource, &self.token);
 
         if let Some(validity) = window.validity(now).filter(|_| !repairs.released.contains(hash)) {
-            repairs.validities.insert(hash, now.after(Duration::from_millis(validity.as_millis())), now);
+            validities.insert(hash, now.after(Duration::from_millis(validity.as_millis())), now);
         }
     }
 

@@ -196,6 +196,8 @@ impl Permissions {
 
 /// Takes the encoded reply to `ACL GETUSER`. Redis has bulk strings there, and Dragonfly simple ones.
 fn shows_all_rights(reply: &[u8]) -> bool {
-    let lines = || reply.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
+    // The rules of the selectors, which come last, apply only to their own keys.
+    let lines =
+        || reply.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end).take_while(|line| *line != b"selectors");
     ALL_RIGHTS.iter().all(|rule| lines().any(|line| line == *rule || line.strip_prefix(b"+") == Some(rule)))
 }
