@@ -13,7 +13,7 @@ use super::workload::Workload;
 use super::{DAY, address_on_machine, on_machine, primaries};
 use crate::common::{PROXY, ended, former, granted, patient, start, voters};
 
-const ALL_RIGHTS: &str = "lock: ['*'], inspect: ['*'], break: ['*'], admin: true";
+const ALL_RIGHTS: &str = "lock: ['*'], inspect: ['*'], break: ['*'], relay: true, admin: true";
 
 /// A configuration or password file.
 struct File(NamedTempFile);

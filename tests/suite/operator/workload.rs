@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::common::granted;
 
-const KINDS: [&str; 4] = ["FENCE", "OWNER me TAKEOVER", "SHARED", "PERMITS 1"];
+const KINDS: [&str; 4] = ["FENCE", "OWNER me", "SHARED", "PERMITS 1"];
 
 pub(super) struct Workload {
     shared: Arc<Shared>,
@@ -72,7 +72,7 @@ impl Shared {
         let renewed = self.ask(&format!("REXTEND {key} {token} 30000")).await;
         assert!(matches!(renewed, Value::Integer(_)), "{key} is lost: {renewed:?}");
         let key = unique_key("taken");
-        let lock = granted(&self.ask(&format!("RLOCK {key} 30000 OWNER me TAKEOVER")).await);
+        let lock = granted(&self.ask(&format!("RLOCK {key} 30000 OWNER me")).await);
         let release = format!("RUNLOCK {key} {}", lock.token);
         let retries = async { while self.ask(&release).await.is_error() {} };
         tokio::time::timeout(TIMEOUT, retries).await.unwrap_or_else(|_| panic!("{release} gets no verdict"));

@@ -152,7 +152,7 @@ async fn refills_own_locks(kind: Kind) {
     assert_eq!(fleet[0].command(&["ZCARD", "read"]).await, Value::Integer(2), "{kind}");
     assert!(!fleet[0].exists("released").await, "{kind}");
     // Four are flags: that the adopted pattern is in use, by which database, and the two of the proxy's patterns.
-    proxy.wait_for_log("written=12 deleted=1").await;
+    proxy.wait_for_log("written=13 deleted=1").await;
 }
 
 #[tokio::test]
