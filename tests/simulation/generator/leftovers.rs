@@ -15,7 +15,10 @@ pub(super) fn schedule(seed: u64, is_routine: bool, random: &mut Random) -> Sche
     let ttl = random.between(14_000, 25_000);
     let expiry = TAKEN + ttl;
 
-    let first = if random.percent(60) {
+    let first = if !is_routine && random.percent(50) {
+        // The next holders then do not see the leftovers at all.
+        (0, Event::Isolate(C, expiry + 1_800))
+    } else if random.percent(60) {
         (0, Event::Isolate(C, random.between(8_000, 12_000)))
     } else {
         (1_000, Event::Step(C, random.pick(&[-20_000, -120_000])))
@@ -28,10 +31,6 @@ pub(super) fn schedule(seed: u64, is_routine: bool, random: &mut Random) -> Sche
     let failures = [first, (second_at, second)].into_iter();
     let mut events: Vec<_> =
         failures.map(|(at, it)| (at, if is_routine { Event::Alone(None, Box::new(it)) } else { it })).collect();
-    // The next holders then do not see the leftovers at all.
-    if !is_routine && random.percent(50) {
-        events.push((expiry, Event::Isolate(C, 1_800)));
-    }
     for lock in 0..LOCKS {
         events.extend(holders(lock, ttl, second_at - expiry, random));
     }
