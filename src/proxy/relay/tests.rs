@@ -27,7 +27,7 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
     });
     Arc::new(Upstreams {
         chosen: Chosen::new(&upstream),
-        has_password: false,
+        has_password: password.is_some(),
         known_login: KnownLogin::default(),
         has_untrusted_clients: false.into(),
         last_auth_probe: tokio::sync::Mutex::default(),

@@ -100,6 +100,7 @@ fn command_docs_give_redis_cli_its_hints() {
             ("token", bulk("OWNER")),
             ("flags", statuses(&["optional"])),
         ]),
+        pure_token("takeover", "TAKEOVER"),
         map([
             ("name", bulk("milliseconds")),
             ("type", bulk("integer")),
@@ -109,16 +110,10 @@ fn command_docs_give_redis_cli_its_hints() {
         pure_token("fence", "FENCE"),
         pure_token("shared", "SHARED"),
         map([
-            ("name", bulk("permits")),
-            ("type", bulk("block")),
+            ("name", bulk("count")),
+            ("type", bulk("integer")),
+            ("token", bulk("PERMITS")),
             ("flags", statuses(&["optional"])),
-            (
-                "arguments",
-                Reply::Array(vec![
-                    map([("name", bulk("count")), ("type", bulk("integer")), ("token", bulk("PERMITS"))]),
-                    pure_token("new", "NEW"),
-                ]),
-            ),
         ]),
         map([
             ("name", bulk("session")),

@@ -169,9 +169,9 @@ fn nothing_is_held_back_when_grouping_is_off() {
 }
 
 #[test]
-fn permit_inspection_overtakes_only_other_locks() {
+fn permit_inspection_overtakes_no_release_of_a_permit() {
     let batch = [(Ask::ReleasePermit, 1), (Ask::ReleasePermit, 2), (Ask::LookAtPermits, 3), (Ask::LookAtPermits, 2)];
-    assert_eq!(Connection::new(DIALECT).calls(&batch, Instant::now()), ["MGET", "EVAL 2", "MGET"]);
+    assert_eq!(Connection::new(DIALECT).calls(&batch, Instant::now()), ["EVALSHA 2", "EVALSHA 2", "MGET", "MGET"]);
 }
 
 #[test]
