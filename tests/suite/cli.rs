@@ -316,3 +316,32 @@ fn log_level_filters_out_lower_levels() {
     assert_eq!(code, Some(69));
     assert!(stderr.contains("ERROR") && !stderr.contains("WARN"), "{stderr}");
 }
+
+/// Returns what the program has printed as its reason for failing.
+fn refusal_of(arguments: &[&str]) -> String {
+    let output = std::process::Command::new(crate::common::PROXY).args(arguments).output().expect("it starts");
+    assert!(!output.status.success(), "{arguments:?}");
+    String::from_utf8(output.stderr).expect("it is text")
+}
+
+#[test]
+fn subcommands_refuse_a_database_in_the_proxys_url() {
+    for subcommand in ["locks", "primaries", "lock job", "run job -- true"] {
+        let mut arguments: Vec<&str> = subcommand.split(' ').collect();
+        arguments.insert(1, "--via=redis://127.0.0.1:1/1");
+        let refusal = refusal_of(&arguments);
+        assert!(refusal.contains("remove the database"), "{subcommand}: {refusal}");
+    }
+}
+
+#[test]
+fn a_trusted_certificate_and_a_huge_pem_file_are_refused() {
+    let trusted = "-----BEGIN TRUSTED CERTIFICATE-----\nAAAA\n-----END TRUSTED CERTIFICATE-----\n";
+    for (text, cause) in [(trusted.to_owned(), "TRUSTED CERTIFICATE"), ("\n".repeat(17 << 20), "larger than")] {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, text).expect("it is writable");
+        let primary = format!("rediss://127.0.0.1:1?ca_file={}", file.path().display());
+        let refusal = refusal_of(&["check", "--primary", &primary]);
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+}
