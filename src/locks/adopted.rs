@@ -184,7 +184,7 @@ impl AdoptedLocks {
         locks
     }
 
-    pub fn coordinator(&self) -> &Coordinator {
+    pub fn coordinator(&self) -> &Arc<Coordinator> {
         &self.coordinator
     }
 

@@ -170,8 +170,8 @@ impl Coordinator {
         &*self.set
     }
 
-    pub(crate) fn entropy(&self) -> &dyn Entropy {
-        &*self.entropy
+    pub fn entropy(&self) -> &Arc<dyn Entropy> {
+        &self.entropy
     }
 
     pub(crate) fn counters(&self) -> &Counters {

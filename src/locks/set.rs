@@ -37,7 +37,7 @@ pub use self::view::{FixedSet, LockSet};
 use self::waits::Reclaimed;
 use crate::clock::Clock;
 use crate::counters::Counters;
-use crate::entropy::{Entropy, SystemEntropy};
+use crate::entropy::Entropy;
 use crate::limits::UNUSUAL_TTL_MS;
 use crate::lock::{Moment, Quorum, Resource, Ttl};
 use crate::primary::discovery::cluster::search::Search;
@@ -139,12 +139,7 @@ pub struct PrimarySnapshot {
 impl Primaries {
     /// Creates the configured primaries and spawns the tasks that connect to them. Returns without waiting for the
     /// connections.
-    pub fn connect(config: impl Into<PrimariesConfig>, clock: Clock, counters: &Arc<Counters>) -> Self {
-        Self::connect_with(&config.into(), clock, &(Arc::new(SystemEntropy) as _), counters)
-    }
-
-    /// Like [`connect`](Self::connect), with another source of epochs, ids and jitter.
-    pub fn connect_with(
+    pub fn connect(
         config: &PrimariesConfig,
         clock: Clock,
         entropy: &Arc<dyn Entropy>,

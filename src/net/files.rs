@@ -41,6 +41,7 @@ pub type Watched = Vec<Weak<dyn Reloadable>>;
 pub async fn reload_loop(watched: watch::Receiver<Watched>, reload_requested: Arc<Notify>) {
     loop {
         let when = tokio::select! {
+            biased;
             () = reload_requested.notified() => When::Always,
             () = sleep(FILES_POLL_INTERVAL) => When::Changed,
         };

@@ -12,18 +12,20 @@
 //! With `reuse_port` on recent kernels, a proxy that stops needs `CAP_NET_ADMIN` to hold new connections off. Without
 //! it, one that arrives just then may be reset.
 
+use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::{env, fmt, fs, io};
 
+use futures_util::FutureExt;
 use listenfd::ListenFd;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::limits::ACCEPT_BACKLOG;
-use crate::{Address, Peer, Socket};
+use crate::{Address, Peer, Socket, simulated};
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const LOG_TARGET: &str = "redlock_proxy::net::listener";
@@ -40,6 +42,7 @@ pub struct Listener {
 enum ListeningSocket {
     Tcp(TcpListener),
     Unix(UnixListener, SocketFile),
+    Simulated(Box<dyn simulated::Port>),
 }
 
 /// The file of a Unix socket. Removed on drop, unless another socket has replaced it.
@@ -117,7 +120,7 @@ impl Listener {
                         break;
                     }
                 }
-                ListeningSocket::Tcp(bound?)
+                bound?
             }
             Address::Unix(path) => bind_unix(path, listen, options)?,
         };
@@ -140,13 +143,12 @@ impl Listener {
 
     /// Returns the bound address, with the port that the kernel chose if port 0 was requested.
     pub fn local_address(&self) -> io::Result<Address> {
-        match &self.socket {
-            ListeningSocket::Tcp(listener) => {
-                let address = listener.local_addr()?;
-                Ok(Address::Tcp { host: address.ip().to_string(), port: address.port() })
-            }
-            ListeningSocket::Unix(_, file) => Ok(Address::Unix(file.path.clone())),
-        }
+        let address = match &self.socket {
+            ListeningSocket::Tcp(listener) => listener.local_addr()?,
+            ListeningSocket::Simulated(port) => port.local_address(),
+            ListeningSocket::Unix(_, file) => return Ok(Address::Unix(file.path.clone())),
+        };
+        Ok(Address::Tcp { host: address.ip().to_string(), port: address.port() })
     }
 
     /// Accepts the next connection. Cancel safe.
@@ -159,6 +161,11 @@ impl Listener {
             ListeningSocket::Unix(listener, file) => {
                 let (stream, _) = listener.accept().await?;
                 Ok((Socket::Unix(stream), Peer::Unix(file.path.clone())))
+            }
+            ListeningSocket::Simulated(port) => {
+                let stream = poll_fn(|context| port.poll_accept(context)).await;
+                let peer = Peer::Tcp(stream.peer_address());
+                Ok((Socket::Simulated(stream), peer))
             }
         }
     }
@@ -178,6 +185,7 @@ impl Listener {
                 stream.set_nonblocking(true)?;
                 Ok((Socket::Unix(UnixStream::from_std(stream.into())?), Peer::Unix(file.path.clone())))
             }
+            ListeningSocket::Simulated(_) => self.accept().now_or_never().ok_or(ErrorKind::WouldBlock)?,
         }
     }
 
@@ -193,6 +201,7 @@ impl Listener {
         match &self.socket {
             ListeningSocket::Tcp(listener) => drop_syn_packets(listener),
             ListeningSocket::Unix(_, file) => file.remove(),
+            ListeningSocket::Simulated(port) => port.stop_new_connections(),
         }
         true
     }
@@ -224,7 +233,11 @@ fn drop_syn_packets(listener: &TcpListener) {
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 fn drop_syn_packets(_: &TcpListener) {}
 
-fn bind_tcp(address: SocketAddr, options: BindOptions) -> io::Result<TcpListener> {
+fn bind_tcp(address: SocketAddr, options: BindOptions) -> io::Result<ListeningSocket> {
+    if let Some(network) = simulated::network() {
+        return network.listen(address, options.reuse_port).map(ListeningSocket::Simulated);
+    }
+
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // Lets a restarted proxy bind while connections of the previous process are still in TIME_WAIT.
     socket.set_reuse_address(true)?;
@@ -237,7 +250,7 @@ fn bind_tcp(address: SocketAddr, options: BindOptions) -> io::Result<TcpListener
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(ACCEPT_BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    TcpListener::from_std(socket.into()).map(ListeningSocket::Tcp)
 }
 
 fn bind_unix(path: &Path, listen: &ListenAddress, options: BindOptions) -> io::Result<ListeningSocket> {

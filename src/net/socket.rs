@@ -8,6 +8,7 @@
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::{Shutdown, SocketAddr};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -70,11 +71,8 @@ impl fmt::Display for Peer {
 }
 
 /// Evaluates an expression on the TCP or Unix stream inside a `Socket`. For a TLS socket, that is the TCP stream below
-/// the encryption.
+/// the encryption. The second expression is for a simulated stream.
 macro_rules! on_stream {
-    ($socket:expr, $stream:ident => $call:expr) => {
-        on_stream!($socket, $stream => $call, _ => Err(ErrorKind::Unsupported.into()))
-    };
     ($socket:expr, $stream:ident => $call:expr, $simulated:pat => $otherwise:expr) => {
         match $socket {
             Socket::Simulated($simulated) => $otherwise,
@@ -108,7 +106,9 @@ impl Socket {
     /// waiters. Waiting for `Interest::ERROR` has to use that list.
     pub async fn ready(&self, interest: Interest) -> io::Result<()> {
         if interest.is_error() {
-            return on_stream!(self, stream => stream.ready(interest).await.map(drop));
+            return on_stream!(self, stream => stream.ready(interest).await.map(drop), simulated => {
+                poll_fn(|context| simulated.poll_ready(context, interest)).map(Ok).await
+            });
         }
         poll_fn(|context| self.poll_ready(context, interest)).await
     }
@@ -148,7 +148,8 @@ impl Socket {
 
     /// Whether a read may succeed, according to cached readiness. Makes no system call.
     pub fn is_readable(&self) -> bool {
-        self.has_pending_input() || on_stream!(self, stream => stream.try_io(Interest::READABLE, || Ok(()))).is_ok()
+        self.has_pending_input()
+            || on_stream!(self, stream => stream.try_io(Interest::READABLE, || Ok(())).is_ok(), it => it.is_readable())
     }
 
     /// Whether the kernel has data, EOF or an error for the next read.
@@ -156,7 +157,7 @@ impl Socket {
     /// Cached readiness lags until a worker polls for events. A yield does not ensure that: it skips the poll while another
     /// worker has the I/O driver.
     pub fn has_unread_input(&self) -> bool {
-        self.has_event(PollFlags::IN)
+        on_stream!(self, stream => has_event(stream, PollFlags::IN), simulated => simulated.is_readable())
     }
 
     /// Returns an upper bound on the bytes that have arrived and can be read, which is 0 if there are none.
@@ -164,7 +165,8 @@ impl Socket {
         /// Covers the records that TLS has already taken from the kernel.
         const TLS_BUFFER_BYTES: u64 = 64 * 1024;
 
-        let in_kernel = on_stream!(self, stream => ioctl_fionread(stream).unwrap_or(0), _ => 0);
+        let in_kernel =
+            on_stream!(self, stream => ioctl_fionread(stream).unwrap_or(0), simulated => simulated.unread_bytes());
         if self.is_encrypted() && (in_kernel > 0 || self.has_pending_input()) {
             return in_kernel + TLS_BUFFER_BYTES;
         }
@@ -177,14 +179,7 @@ impl Socket {
         let closed = PollFlags::RDHUP;
         #[cfg(not(target_os = "linux"))]
         let closed = PollFlags::HUP;
-        self.has_event(closed)
-    }
-
-    fn has_event(&self, event: PollFlags) -> bool {
-        let no_wait = Timespec::default();
-        on_stream!(self, stream => {
-            retry_on_intr(|| poll(&mut [PollFd::new(stream, event)], Some(&no_wait))) == Ok(1)
-        }, _ => false)
+        on_stream!(self, stream => has_event(stream, closed), simulated => simulated.has_peer_closed())
     }
 
     fn has_pending_input(&self) -> bool {
@@ -236,7 +231,7 @@ impl Socket {
 
     /// Writes without checking tokio's readiness, which may not yet show that a new socket is writable.
     pub fn write_first(&self, bytes: &[u8]) -> io::Result<usize> {
-        on_stream!(self, stream => SockRef::from(stream).send(bytes))
+        on_stream!(self, stream => SockRef::from(stream).send(bytes), simulated => simulated.try_write(bytes))
     }
 
     /// Shuts down the write side. Data that was already written is still delivered.
@@ -244,19 +239,26 @@ impl Socket {
         if let Self::Encrypted(stream) = self {
             stream.send_close_notify();
         }
-        on_stream!(&*self, stream => SockRef::from(stream).shutdown(Shutdown::Write))
+        self.shut(Shutdown::Write)
     }
 
     /// Shuts down both directions immediately, which wakes every task that waits on the socket.
     pub fn shutdown(&self) -> io::Result<()> {
-        on_stream!(self, stream => SockRef::from(stream).shutdown(Shutdown::Both))
+        self.shut(Shutdown::Both)
+    }
+
+    fn shut(&self, how: Shutdown) -> io::Result<()> {
+        on_stream!(self, stream => SockRef::from(stream).shutdown(how), simulated => {
+            simulated.shutdown(how);
+            Ok(())
+        })
     }
 
     /// Returns the address that the client connected to, as shown in `CLIENT LIST`.
     pub fn local_address(&self) -> io::Result<Peer> {
         match self {
             Self::Tcp(stream) => Ok(Peer::Tcp(stream.local_addr()?)),
-            Self::Simulated(_) => Err(ErrorKind::Unsupported.into()),
+            Self::Simulated(stream) => Ok(Peer::Tcp(stream.local_address())),
             Self::Encrypted(stream) => Ok(Peer::Tcp(stream.tcp().local_addr()?)),
             Self::Unix(stream) => Ok(Peer::Unix(stream.local_addr()?.as_pathname().map_or_default(Path::to_owned))),
         }
@@ -270,7 +272,7 @@ impl Socket {
     /// Returns and clears the socket's pending error, such as a reset by the peer. Reads no longer report errors after
     /// EOF.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
-        on_stream!(self, stream => stream.take_error())
+        on_stream!(self, stream => stream.take_error(), simulated => Ok(simulated.take_error()))
     }
 
     /// Enables `TCP_NODELAY`, and keep-alive to detect a dead peer. Does nothing on a Unix socket.
@@ -294,6 +296,12 @@ impl Socket {
         }
         Ok(())
     }
+}
+
+/// Asks the kernel, without waiting.
+fn has_event(stream: &impl AsFd, event: PollFlags) -> bool {
+    let no_wait = Timespec::default();
+    retry_on_intr(|| poll(&mut [PollFd::new(stream, event)], Some(&no_wait))) == Ok(1)
 }
 
 /// `tcp.*`: how dead peers are detected.

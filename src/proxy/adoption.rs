@@ -164,6 +164,10 @@ impl Adoption {
         Arc::new(Self { limits, ..self.clone() })
     }
 
+    pub(crate) fn locks(&self) -> &Arc<AdoptedLocks> {
+        &self.locks
+    }
+
     pub(crate) fn has_patterns(&self) -> bool {
         self.adopt.is_some()
     }
@@ -180,16 +184,17 @@ impl Adoption {
 
     /// Starts the tasks of a proxy that has an upstream.
     pub(crate) fn start(&self, tasks: &mut JoinSet<()>) {
-        tasks.spawn(Arc::clone(&self.peers).run());
-        tasks.spawn(Arc::clone(&self.switches).run(Arc::clone(&self.counters)));
+        let clock = self.coordinator.clock();
+        tasks.spawn(clock.host(Arc::clone(&self.peers).run()));
+        tasks.spawn(clock.host(Arc::clone(&self.switches).run(Arc::clone(&self.counters))));
 
         let survey = Arc::clone(&self.survey);
-        tasks.spawn(async move {
+        tasks.spawn(clock.host(async move {
             loop {
                 sleep(SURVEY_PERIOD).await;
                 survey.begin_period();
             }
-        });
+        }));
     }
 
     /// Finds out where new locks begin, so that the first clients need not wait for that.

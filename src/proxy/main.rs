@@ -14,7 +14,7 @@ use redlock_proxy::cli::{
 };
 use redlock_proxy::config::{Config, Effective};
 use redlock_proxy::server::{
-    Reloader, Reloads, Server, {self},
+    Machine, Reloader, Reloads, Server, {self},
 };
 use redlock_proxy::{runtime, telemetry};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -97,25 +97,8 @@ async fn bind_and_run(config: Config, inherited: Inherited, reloader: Reloader, 
         }
     };
     stop.renewal = server.renewal();
-    let (stop_sender, stop_receiver) = tokio::sync::oneshot::channel();
-    let signals = async {
-        let first = stop.next().await;
-        tracing::info!("{first}: shutting down; a second signal exits immediately");
-        // The server may already have stopped.
-        let _ = stop_sender.send(());
-        server::next_distinct_signal(first, async || stop.next().await).await
-    };
-    tokio::select! {
-        ended = server.run(async { _ = stop_receiver.await }) => {
-            if let Err(error) = ended {
-                tracing::error!("{error}");
-                return Exit::Configuration;
-            }
-            tracing::info!("shut down");
-        }
-        second = signals => tracing::warn!("{second}: exiting immediately"),
-    }
-    Exit::Done
+    let ended = Box::pin(server.start(Machine::real()).serve_until_signalled(async || stop.next().await)).await;
+    if ended.is_ok() { Exit::Done } else { Exit::Configuration }
 }
 
 /// Signal handlers. SIGTERM and SIGINT stop the proxy; SIGHUP reloads its configuration.

@@ -33,6 +33,9 @@ use std::time::Duration;
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use redlock_locks::clock::Clock;
+use redlock_locks::coordinator::Coordinator;
+use redlock_locks::entropy::{Entropy, SystemEntropy};
 use redlock_metrics::counters::Counters;
 use redlock_net::Conversation;
 use redlock_net::sentinel::FailureLog;
@@ -118,6 +121,8 @@ pub struct Upstreams {
     relays_holders_passwords: AtomicBool,
     own_addresses: OnceLock<Vec<Address>>,
     sentinel_failures: FailureLog,
+    clock: Clock,
+    entropy: Arc<dyn Entropy>,
     counters: Arc<Counters>,
 }
 
@@ -154,9 +159,17 @@ impl Upstreams {
             relays_holders_passwords: (config.adopt.is_some() && !config.answers_auth()).into(),
             own_addresses: OnceLock::new(),
             sentinel_failures: FailureLog::default(),
+            clock: Clock::System,
+            entropy: Arc::new(SystemEntropy),
             cluster_check: config.adopt.clone().map(|adopt| ClusterCheck::new(adopt, Arc::clone(counters))),
             counters: Arc::clone(counters),
         })
+    }
+
+    /// Uses the clock and the randomness of `coordinator`.
+    #[must_use]
+    pub fn beside(self, coordinator: &Coordinator) -> Self {
+        Self { clock: coordinator.clock(), entropy: Arc::clone(coordinator.entropy()), ..self }
     }
 
     /// Makes new connections go to the upstream's replicas, for reads. This turns connection sharing off, so that each
@@ -482,11 +495,13 @@ impl Upstreams {
                 let interval = self.check_health(&mut logged).await;
                 self.pools.prune();
                 tokio::select! {
+                    biased;
                     () = self.wait_for_check_trigger() => {}
                     () = sleep(interval) => {}
                 }
             };
             tokio::select! {
+                biased;
                 () = &mut drained => return self.chosen.send_modify(|chosen| chosen.is_outdated = false),
                 () = &mut sentinel_events => {}
                 () = &mut watching => {}
@@ -502,6 +517,7 @@ impl Upstreams {
     async fn wait_for_check_trigger(&self) {
         sleep(UPSTREAM_CHECK_MIN_INTERVAL).await;
         tokio::select! {
+            biased;
             () = self.health.check_requested() => {}
             () = self.attachments.check_requested() => {}
             () = self.wait_for_disconnect() => {}

@@ -4,16 +4,19 @@
 //! primaries need not be reachable. The proxy accepts clients once each link has made one connection attempt, and
 //! replies `NOQUORUM` until a quorum is available.
 
+mod machine;
+mod signals;
+
 use std::future::pending;
 use std::io;
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use redlock_locks::adopted::AdoptedLocks;
 use redlock_locks::clock::Clock;
 use redlock_locks::coordinator::{Coordinator, QueueLimits, Rules, SessionRules};
-use redlock_locks::entropy::{Entropy, SystemEntropy};
+use redlock_locks::entropy::Entropy;
 use redlock_locks::primary::OtherSlots;
 use redlock_locks::set::{NoticeListeners, Primaries};
 use redlock_metrics::counters::Counters;
@@ -25,12 +28,11 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+pub use self::machine::Machine;
 pub use crate::adoption::MissingPattern;
 use crate::config::{Address, Changes, Config, Effective, Listen, PrimaryAddress, Sources, Upstream, UpstreamSharing};
 use crate::drain::Drain;
-use crate::limits::{
-    BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, RUN_REFILL_TIME, SIGNAL_DEBOUNCE, SPARE_CONNECTIONS,
-};
+use crate::limits::{BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, RUN_REFILL_TIME, SPARE_CONNECTIONS};
 use crate::local::Snapshot;
 use crate::relay::{LACKS_PASSWORD, Upstreams};
 use crate::session::{ServerInfo, Service};
@@ -44,8 +46,6 @@ pub struct Server {
     listeners: Vec<BoundListener>,
     admin: Option<BoundListener>,
     addresses: Vec<Address>,
-    clock: Clock,
-    run_id: String,
     descriptor_limit: u64,
     /// Notified to request a reload of the certificates.
     renewal: Arc<Notify>,
@@ -63,15 +63,11 @@ impl Server {
                 return Err(BindError::OwnUpstream(server.address.clone()));
             }
         }
-        let run_id =
-            SystemEntropy.token_bytes().iter().fold(String::new(), |digits, byte| digits + &format!("{byte:02x}"));
         Ok(Self {
             config,
             listeners,
             admin,
             addresses,
-            clock: Clock::System,
-            run_id,
             descriptor_limit: raise_descriptor_limit(),
             renewal: Arc::default(),
             reloads: None,
@@ -101,62 +97,88 @@ impl Server {
         Arc::clone(&self.renewal)
     }
 
+    /// Begins to connect to the primaries.
+    pub fn start(self, Machine { clock, entropy, host_name }: Machine) -> Started {
+        let Self { config, addresses, descriptor_limit, .. } = &self;
+        let counters = Arc::new(Counters::default());
+        let drain = Drain::default();
+        let server_info = ServerInfo {
+            started: clock.now(),
+            run_id: entropy.token_bytes().iter().fold(String::new(), |digits, byte| digits + &format!("{byte:02x}")),
+            host_name,
+            tcp_port: addresses.iter().find_map(tcp_port).unwrap_or(0),
+            max_clients: max_clients(config, *descriptor_limit),
+            descriptor_limit: *descriptor_limit,
+        };
+
+        let primaries = Arc::new(Primaries::connect(&config.into(), clock, &entropy, &counters));
+        let coordinator = coordinator(config, &primaries, clock, entropy, &counters);
+        let notices = NoticeListeners::start(config, &primaries, &coordinator);
+        let view = snapshots(&primaries, &drain);
+        let service = Service::new(config, coordinator, counters, drain, server_info, primaries.max_ttl_limit(), view)
+            .with_primaries(Arc::clone(&primaries));
+        Started { server: self, service, primaries, notices }
+    }
+}
+
+/// A proxy that is connecting to its primaries, and accepts no clients yet.
+pub struct Started {
+    server: Server,
+    service: Arc<Service>,
+    primaries: Arc<Primaries>,
+    notices: NoticeListeners,
+}
+
+impl Started {
+    /// Returns the lock engine, for the simulation's oracles.
+    pub fn engine(&self) -> (&Arc<Primaries>, &Arc<AdoptedLocks>, &Arc<Counters>) {
+        (&self.primaries, self.service.adoption.locks(), &self.service.counters)
+    }
+
     /// Serves until `shutdown` resolves, then drains for at most `shutdown_grace_ms`. Dropping the future stops the
     /// proxy immediately.
     ///
     /// # Errors
     ///
-    /// A [service](Self::as_service) stops early if its configuration turns out not to fit the set.
-    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), Mismatch> {
-        let Self { config, listeners, admin, addresses, clock, run_id, descriptor_limit, renewal, mut reloads } = self;
-        let counters = Arc::new(Counters::default());
-        let drain = Drain::default();
-        let server_info = ServerInfo {
-            started: clock.now(),
-            run_id,
-            tcp_port: addresses.iter().find_map(tcp_port).unwrap_or(0),
-            max_clients: max_clients(&config, descriptor_limit),
-            descriptor_limit,
-        };
-        let primaries = Arc::new(Primaries::connect(&config, clock, &counters));
-        let coordinator = coordinator(&config, &primaries, clock, &counters);
-        let notices = NoticeListeners::start(&config, &primaries, &coordinator);
-        let view = snapshots(&primaries, &drain);
-        let service =
-            Service::new(&config, coordinator, counters, drain.clone(), server_info, primaries.max_ttl_limit(), view)
-                .with_primaries(Arc::clone(&primaries));
+    /// A [service](Server::as_service) stops early if its configuration turns out not to fit the set.
+    pub async fn serve(self, shutdown: impl Future<Output = ()>) -> Result<(), Mismatch> {
+        let Self { server, service, primaries, notices } = self;
+        let Server { config, listeners, admin, addresses, descriptor_limit, renewal, mut reloads } = server;
+        let (clock, drain) = (service.clock, &service.drain);
 
         let mut upkeep = start_upkeep(&service);
         let files = watch::Sender::new(config.watched_files());
-        upkeep.spawn(reload_loop(files.subscribe(), renewal));
+        upkeep.spawn(clock.host(reload_loop(files.subscribe(), renewal)));
         let started = Arc::default();
         let _reports = start_reports(service.for_admin(&config), &started, &primaries, admin);
 
         let mut shutdown = std::pin::pin!(shutdown);
         let mut tasks = JoinSet::new();
-        let replicas = replicas(&config, &service.counters);
+        let replicas = replicas(&config, &service);
         for upstreams in service.upstreams.iter().chain(&replicas) {
             upstreams.set_own_addresses(&addresses);
-            tasks.spawn(Arc::clone(upstreams).run_health_checks(drain.clone()));
+            tasks.spawn(clock.host(Arc::clone(upstreams).run_health_checks(drain.clone())));
         }
         let _adoption = tokio::select! {
+            biased;
             adoption = prepare(&service, &primaries, &notices, config.connect_timeout) => adoption?,
             () = &mut shutdown => return Ok(()),
         };
         started.get_or_init(|| ());
         let services = Services::new(&service, replicas);
         for bound in listeners {
-            tasks.spawn(session::accept_loop(services.at(&bound), bound.listener, bound.configured));
+            tasks.spawn(clock.host(session::accept_loop(services.at(&bound), bound.listener, bound.configured)));
         }
         log_primaries(&config, &primaries);
         let is_service = reloads.is_some();
         if is_service {
             // Jobs with an older list of primaries would keep forbidding restarts, and be gone before they are found.
-            upkeep.spawn(Arc::clone(&service.objections).run(Arc::clone(&primaries)));
+            upkeep.spawn(clock.host(Arc::clone(&service.objections).run(Arc::clone(&primaries))));
             notify_ready();
         }
         let outcome = loop {
             tokio::select! {
+                biased;
                 () = &mut shutdown => break Ok(()),
                 refusal = primaries.refusal(), if is_service => break Err(refusal.into()),
                 Reload { config, pending } = next(&mut reloads) => {
@@ -203,9 +225,10 @@ async fn settle(primaries: &Primaries, notices: &NoticeListeners, connect_timeou
 }
 
 /// Returns the connections to the upstream's replicas, if a listener uses them.
-fn replicas(config: &Config, counters: &Arc<Counters>) -> Option<Arc<Upstreams>> {
-    let upstreams = Upstreams::new(config, counters).filter(|_| config.listen.iter().any(|one| one.replicas))?;
-    Some(Arc::new(upstreams.to_replicas()))
+fn replicas(config: &Config, service: &Service) -> Option<Arc<Upstreams>> {
+    let upstreams =
+        Upstreams::new(config, &service.counters).filter(|_| config.listen.iter().any(|one| one.replicas))?;
+    Some(Arc::new(upstreams.beside(&service.coordinator).to_replicas()))
 }
 
 /// Applies a reloaded `max_ttl_ms`, and waits briefly for a higher value to be stored on the primaries.
@@ -270,16 +293,15 @@ fn tcp_port(address: &Address) -> Option<u16> {
     }
 }
 
-fn coordinator(config: &Config, primaries: &Primaries, clock: Clock, counters: &Arc<Counters>) -> Arc<Coordinator> {
-    let rules = rules(config, SystemEntropy.jitter());
-    let coordinator = Coordinator::new(
-        primaries.set(),
-        primaries.nodes(),
-        rules,
-        clock,
-        Arc::new(SystemEntropy),
-        Arc::clone(counters),
-    );
+fn coordinator(
+    config: &Config,
+    primaries: &Primaries,
+    clock: Clock,
+    entropy: Arc<dyn Entropy>,
+    counters: &Arc<Counters>,
+) -> Arc<Coordinator> {
+    let rules = rules(config, entropy.jitter());
+    let coordinator = Coordinator::new(primaries.set(), primaries.nodes(), rules, clock, entropy, Arc::clone(counters));
     coordinator.collect_stats(&config.lock_patterns);
     coordinator.log_history(&config.log.history);
     coordinator
@@ -311,11 +333,12 @@ fn snapshots(primaries: &Arc<Primaries>, drain: &Drain) -> impl Fn() -> Snapshot
 /// Starts the tasks that go on throughout the drain. Leases are renewed that long, so that clients have as much time as possible
 /// to reconnect through another proxy.
 fn start_upkeep(service: &Service) -> JoinSet<()> {
+    let clock = service.clock;
     let mut tasks = JoinSet::new();
-    tasks.spawn(Arc::clone(&service.coordinator).run_renewals());
-    tasks.spawn(Arc::clone(&service.coordinator).run_history());
-    tasks.spawn(service.adoption.watch_for_stalls());
-    tasks.spawn(Arc::clone(&service.details).run());
+    tasks.spawn(clock.host(Arc::clone(&service.coordinator).run_renewals()));
+    tasks.spawn(clock.host(Arc::clone(&service.coordinator).run_history()));
+    tasks.spawn(clock.host(service.adoption.watch_for_stalls()));
+    tasks.spawn(clock.host(Arc::clone(&service.details).run()));
     tasks
 }
 
@@ -326,13 +349,14 @@ fn start_reports(
     primaries: &Arc<Primaries>,
     admin: Option<BoundListener>,
 ) -> JoinSet<()> {
+    let clock = service.clock;
     let mut tasks = JoinSet::new();
-    tasks.spawn(Arc::clone(primaries).report_waits());
-    tasks.spawn(Arc::clone(primaries).report_obstacles());
-    tasks.spawn(service.certificates.clone().watch());
+    tasks.spawn(clock.host(Arc::clone(primaries).report_waits()));
+    tasks.spawn(clock.host(Arc::clone(primaries).report_obstacles()));
+    tasks.spawn(clock.host(service.certificates.clone().watch()));
     if let Some(BoundListener { listener, .. }) = admin {
-        tasks.spawn(admin::serve(service, Arc::clone(started), listener));
-        tasks.spawn(Arc::clone(primaries).keep_rehearsing());
+        tasks.spawn(clock.host(admin::serve(service, Arc::clone(started), listener)));
+        tasks.spawn(clock.host(Arc::clone(primaries).keep_rehearsing()));
     }
     tasks
 }
@@ -349,7 +373,7 @@ async fn prepare(
     let mut tasks = JoinSet::new();
     if let Some(upstreams) = &service.upstreams {
         let clients = Arc::clone(&service.clients);
-        tasks.spawn(Arc::clone(upstreams).report_hangs(move || clients.wake_all()));
+        tasks.spawn(service.clock.host(Arc::clone(upstreams).report_hangs(move || clients.wake_all())));
         service.adoption.check_patterns(primaries, || service.adoption.start(&mut tasks)).await?;
     }
 
@@ -522,23 +546,6 @@ async fn bind(listen: &Listen, options: BindOptions, timeout: Duration) -> io::R
                 sleep(BIND_RETRY).await;
             }
             bound => return bound,
-        }
-    }
-}
-
-/// Debounces shutdown signals: waits for the next signal that is not a duplicate of `first`, which has just arrived.
-///
-/// A signal is delivered twice if it is sent to both a process and its group, as `timeout` does, or by both a terminal
-/// and a wrapper that forwards signals. Repeats of the same signal within `SIGNAL_DEBOUNCE` are therefore ignored.
-/// `next` must be cancel safe.
-pub async fn next_distinct_signal(first: &'static str, mut next: impl AsyncFnMut() -> &'static str) -> &'static str {
-    let mut debounce = pin!(sleep(SIGNAL_DEBOUNCE));
-    loop {
-        tokio::select! {
-            // Poll the signal first, so that a duplicate that arrived in time is ignored even if this task runs late.
-            biased;
-            signal = next() => if signal != first { return signal },
-            () = &mut debounce => return next().await,
         }
     }
 }

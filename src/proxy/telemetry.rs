@@ -250,11 +250,11 @@ impl Shared {
 }
 
 /// Rate-limits a log message. Returns whether `LOG_INTERVAL` has passed since `logged`, and if so, sets that to now.
-pub(crate) fn may_log(logged: &parking_lot::Mutex<Option<std::time::Instant>>) -> bool {
+pub(crate) fn may_log(logged: &parking_lot::Mutex<Option<tokio::time::Instant>>) -> bool {
     let mut logged = logged.lock();
     let is_due = logged.is_none_or(|at| at.elapsed() >= crate::limits::LOG_INTERVAL);
     if is_due {
-        *logged = Some(std::time::Instant::now());
+        *logged = Some(tokio::time::Instant::now());
     }
     is_due
 }

@@ -1,4 +1,5 @@
-//! Clients, which call a proxy's engine as its sessions do, and enter every reply in the ledger.
+//! Clients, which enter every reply in the ledger. A [`Worker`] speaks RESP, and the others call a proxy's engine as its
+//! sessions do.
 
 mod code;
 mod commands;
@@ -6,6 +7,7 @@ mod crowd;
 mod holder;
 mod programs;
 mod request;
+mod worker;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,6 +21,7 @@ pub(crate) use self::code::Code;
 pub(crate) use self::crowd::{Arrivals, Crowd};
 pub(crate) use self::programs::Programs;
 use self::request::{Attempt, Held, serve};
+pub(crate) use self::worker::{Library, Route, Worker};
 use crate::hosts::FIRST_PROXY;
 use crate::oracles::{Call, Key, Reply};
 use crate::schedule::Ms;

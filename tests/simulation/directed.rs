@@ -18,6 +18,7 @@ mod releases;
 mod restarts;
 mod routine;
 mod strays;
+mod upstreams;
 mod waiting;
 
 use crate::clients::{Client, Code, Ending, Kind, Renewal};

@@ -12,6 +12,7 @@ mod leftovers;
 mod namesakes;
 mod routine;
 mod troubles;
+mod upstreams;
 
 use support::Random;
 use support::linearizable::Profile;
@@ -25,8 +26,14 @@ pub(crate) fn generate(seed: u64) -> Schedule {
     match random.below(100) {
         0 if !is_routine(seed) => busy::schedule(seed, random),
         1..=5 => leftovers::schedule(seed, is_routine(seed), random),
+        _ if has_upstream(seed) => upstreams::schedule(seed, random),
         _ => generate_mixed(seed),
     }
+}
+
+/// Whether the seed's world has whole proxies, and upstreams.
+pub(crate) fn has_upstream(seed: u64) -> bool {
+    !is_routine(seed) && (6..36).contains(&Random::stream(seed, 21).below(100))
 }
 
 /// Returns a world in which clients and troubles are drawn independently of each other.

@@ -11,6 +11,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::schedule::Ms;
+use crate::world::Machine;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Line {
@@ -31,7 +32,7 @@ thread_local! {
     static HISTORY: RefCell<Option<History>> = const { RefCell::new(None) };
 }
 
-/// Sends the logs of every thread that records to its history.
+/// Sends the logs of every thread that records to its history, and those of a scenario's proxy to its reader.
 ///
 /// The subscriber is global, since `tracing` caches for the whole process whether a log statement is enabled. A thread
 /// without a subscriber that reaches one first would disable it for the others.
@@ -39,10 +40,14 @@ pub(crate) fn capture_logs() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
         let logs = tracing_subscriber::fmt::layer().without_time().with_target(false).with_ansi(false);
-        let is_recording = dynamic_filter_fn(|_, _| HISTORY.with_borrow(Option::is_some));
+        let is_recording = dynamic_filter_fn(|what, _| what.is_event() && HISTORY.with_borrow(Option::is_some));
         let level = std::env::var("REDLOCK_LEVEL").map_or(LevelFilter::INFO, |it| it.parse().expect("a log level"));
         let logs = logs.with_writer(|| Log).with_filter(level.and(is_recording));
-        tracing_subscriber::registry().with(logs).with(crate::transitions::collector()).init();
+
+        let own_logs = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
+        let is_followed = dynamic_filter_fn(|what, _| what.is_event() && OwnLog::reader().is_some());
+        let own_logs = own_logs.with_writer(|| OwnLog).with_filter(level.and(is_followed));
+        tracing_subscriber::registry().with(logs).with(own_logs).with(crate::transitions::collector()).init();
     });
 }
 
@@ -50,6 +55,14 @@ pub(crate) fn capture_logs() {
 pub(crate) fn record<T>(run: impl FnOnce() -> T) -> (T, Vec<Line>) {
     HISTORY.set(Some(History::default()));
     (run(), HISTORY.take().unwrap_or_default().lines)
+}
+
+/// Runs another world, which is not part of the history.
+pub(crate) fn unrecorded<T>(run: impl FnOnce() -> T) -> T {
+    let history = HISTORY.take();
+    let result = run();
+    HISTORY.set(history);
+    result
 }
 
 /// Starts the schedule's time scale. Nothing is recorded before.
@@ -81,6 +94,26 @@ struct Log;
 impl io::Write for Log {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         note(None, || format!("    log: {:.600}", String::from_utf8_lossy(line).trim()));
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The log of the proxy whose task is running.
+struct OwnLog;
+
+impl OwnLog {
+    fn reader() -> Option<&'static (dyn Fn(String) + Send + Sync)> {
+        Some(Machine::current()?.log.get()?)
+    }
+}
+
+impl io::Write for OwnLog {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        Self::reader().expect("the filter has found it")(String::from_utf8_lossy(line).trim_end().to_owned());
         Ok(line.len())
     }
 

@@ -3,14 +3,17 @@
 use std::fmt;
 use std::ops::{BitAnd, BitOr, Not, Range};
 
-/// An index: two servers for each member, three sentinels, and the proxies.
+/// An index: two servers for each member, three sentinels, the proxies, other servers, and the applications.
 pub(crate) type Host = usize;
 
 /// The most members that a set can have here.
 pub(crate) const MEMBERS: usize = 5;
 pub(crate) const FIRST_SENTINEL: Host = 2 * MEMBERS;
 pub(crate) const FIRST_PROXY: Host = FIRST_SENTINEL + 3;
-pub(crate) const HOSTS: usize = FIRST_PROXY + 24;
+pub(crate) const FIRST_OTHER: Host = FIRST_PROXY + 24;
+/// Where the clients that speak RESP run, and all of a scenario except its servers.
+pub(crate) const APPLICATIONS: Host = FIRST_OTHER + 25;
+pub(crate) const HOSTS: usize = APPLICATIONS + 1;
 
 /// In an event, `A` is whichever server is the first member's master then, and `A.standbys()` is its other server.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -28,13 +31,22 @@ pub(crate) const SENTINELS: Hosts = Hosts::range(FIRST_SENTINEL..FIRST_PROXY);
 pub(crate) const P0: Hosts = Hosts::proxy(0);
 pub(crate) const P1: Hosts = Hosts::proxy(1);
 pub(crate) const P2: Hosts = Hosts::proxy(2);
-pub(crate) const PROXIES: Hosts = Hosts::range(FIRST_PROXY..HOSTS);
+pub(crate) const PROXIES: Hosts = Hosts::range(FIRST_PROXY..FIRST_OTHER);
+/// The upstreams, or a scenario's servers. No oracle follows their keys.
+pub(crate) const OTHER_SERVERS: Hosts = Hosts::range(FIRST_OTHER..APPLICATIONS);
+/// In an event, this is whichever of the first upstream's two servers is the master then.
+pub(crate) const U: Hosts = Hosts::one(FIRST_OTHER);
+/// The second upstream.
+pub(crate) const V: Hosts = Hosts::one(FIRST_OTHER + 2);
 
 pub(crate) const MEMBER_NAMES: [&str; MEMBERS] = ["a", "b", "c", "d", "e"];
 
-/// Returns the other server of the same member.
+/// Returns the other server of the same member or upstream.
 pub(crate) fn twin(server: Host) -> Host {
-    (server + MEMBERS) % FIRST_SENTINEL
+    match server.checked_sub(FIRST_OTHER) {
+        Some(other) => FIRST_OTHER + (other ^ 1),
+        None => (server + MEMBERS) % FIRST_SENTINEL,
+    }
 }
 
 impl Hosts {
@@ -111,7 +123,9 @@ impl fmt::Debug for Hosts {
             0..MEMBERS => MEMBER_NAMES[host].to_uppercase(),
             MEMBERS..FIRST_SENTINEL => MEMBER_NAMES[twin(host)].to_uppercase() + "'",
             FIRST_SENTINEL..FIRST_PROXY => format!("S{}", host - FIRST_SENTINEL),
-            _ => format!("P{}", host - FIRST_PROXY),
+            FIRST_PROXY..FIRST_OTHER => format!("P{}", host - FIRST_PROXY),
+            APPLICATIONS => "APPLICATIONS".to_owned(),
+            _ => ["U", "U'", "V"].get(host - FIRST_OTHER).unwrap_or(&"a server").to_string(),
         };
         match *self {
             NONE => f.write_str("NONE"),

@@ -10,6 +10,7 @@ mod fencing;
 mod finality;
 mod keeping;
 mod ledger;
+mod one_redis;
 mod pauses;
 mod progress;
 mod promptness;
@@ -18,6 +19,7 @@ mod recovery;
 mod routine;
 mod truth;
 mod uncovered;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,6 +31,7 @@ pub(crate) use self::records::Writer;
 pub(crate) use self::recovery::conclude;
 pub(crate) use self::routine::Call;
 pub(crate) use self::truth::{Loss, Sight, Standing, Truth};
+pub(crate) use self::workers::{Exchange, Hold, Outcome};
 use crate::history::note;
 use crate::schedule::Ms;
 use crate::world::World;
@@ -37,6 +40,12 @@ use crate::world::World;
 pub(crate) enum Oracle {
     /// While a holder relies on a lock, no rival gets it, or could get it.
     Exclusion,
+    /// Two workers hold one lock only if they would on one Redis.
+    OneRedis,
+    /// A worker's command runs once, in its database and as its user. It gets its own reply, and no error without a fault.
+    Relay,
+    /// A proxy that is started keeps running.
+    Start,
     /// A released token is never on a quorum again.
     Finality,
     Fencing,

@@ -26,9 +26,9 @@ const PLAINER_SETUPS: &[fn(&mut Setup, Setup)] = &[
     |it, _| it.proxies.iter_mut().for_each(|it| it.set = 0),
     |it, _| it.proxies.iter_mut().for_each(|it| it.trust_disk = false),
     |it, plain| {
-        it.proxies
-            .iter_mut()
-            .for_each(|it| *it = Settings { set: it.set, trust_disk: it.trust_disk, ..plain.proxies[0] });
+        it.proxies.iter_mut().for_each(|it| {
+            *it = Settings { set: it.set, trust_disk: it.trust_disk, front: it.front, ..plain.proxies[0] }
+        });
     },
 ];
 
@@ -67,7 +67,11 @@ impl Shrinker {
             it.length = it.length.min(at + 1);
             it.events.retain(|(time, _)| *time <= at);
         });
-        let is_bystander = |event: &Event| matches!(event, Event::Run(it) if lock.is_none_or(|lock| it.spread == 0 && !it.locks().contains(&lock)));
+        let is_bystander = |event: &Event| match event {
+            Event::Run(it) => lock.is_none_or(|lock| it.spread == 0 && !it.locks().contains(&lock)),
+            Event::RunWorker(it) => lock != Some(it.lock),
+            _ => false,
+        };
         self.attempt(|it| it.events.retain(|(_, event)| !is_bystander(event)));
         for size in [4, 1] {
             for first in (0..self.schedule.events.len()).step_by(size).rev() {

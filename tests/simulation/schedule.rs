@@ -3,10 +3,10 @@
 use std::fmt::{self, Debug};
 
 use crate::canaries::Canary;
-use crate::clients::{Client, Crowd, Programs};
+use crate::clients::{Client, Crowd, Programs, Worker};
 use crate::hosts::{Hosts, MEMBERS, NONE};
 use crate::server::{Disk, Eviction, Product};
-use crate::world::Settings;
+use crate::world::{Front, Settings};
 
 /// A time or a duration, in milliseconds.
 pub(crate) type Ms = u64;
@@ -40,6 +40,8 @@ pub(crate) struct Setup {
     pub(crate) discovery: [Discovery; MEMBERS],
     pub(crate) disks: [Disk; MEMBERS],
     pub(crate) eviction: Eviction,
+    /// `None` if the world has no upstreams.
+    pub(crate) upstream_disk: Option<Disk>,
     /// Whether `INFO` omits the memory limit and the eviction policy, as on managed services.
     pub(crate) hides_limits: bool,
     /// `replica-announced no`
@@ -74,11 +76,14 @@ pub(crate) enum Event {
     Run(Client),
     RunCrowd(Crowd),
     RunPrograms(Programs),
+    RunWorker(Worker),
 
     /// Stops servers, sentinels or proxies.
     Stop(Hosts, How, Ms),
     Start(Hosts),
-    /// These proxies do not run. Requests and replies wait in their sockets.
+    /// These proxies have other settings from their next start on.
+    Reconfigure(Hosts, Front),
+    /// These proxies or upstreams do not run. Requests and replies wait in their sockets.
     Freeze(Hosts, Ms),
     /// Likewise, and their clocks stand still, as in a paused virtual machine.
     Pause(Hosts, Ms),
@@ -104,8 +109,11 @@ pub(crate) enum Event {
     /// Someone sends these servers a command, such as `FLUSHALL`, `BGSAVE` or `CONFIG SET`. `''` is an empty word.
     Call(Hosts, &'static str),
     FillDisk(Hosts, Ms),
-    /// These servers evict keys if they may, and otherwise refuse half of the writes.
+    /// These servers evict keys if they may, and otherwise refuse half of the writes. An upstream refuses all that
+    /// need memory.
     FillMemory(Hosts, Ms),
+    /// These upstreams turn new connections away.
+    FillClients(Hosts, Ms),
     /// These servers answer reads, and refuse every write.
     RefuseWrites(Hosts, Ms),
     /// Steps their clocks by this many milliseconds.
@@ -163,6 +171,7 @@ impl Event {
             | Self::Cut(.., lasts)
             | Self::Slow(.., lasts)
             | Self::FillMemory(_, lasts)
+            | Self::FillClients(_, lasts)
             | Self::RefuseWrites(_, lasts) => Some(lasts),
             _ => None,
         }
@@ -184,6 +193,7 @@ impl Default for Setup {
             discovery: [Discovery::Address; MEMBERS],
             disks: [Disk::Unused; MEMBERS],
             eviction: Eviction::Never,
+            upstream_disk: None,
             hides_limits: false,
             hides_replicas: false,
             round_trip: (2, 2),
@@ -241,6 +251,7 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Run(client) => write!(f, "Client {}", unusual(client)),
+            Self::RunWorker(worker) => write!(f, "Worker {}", unusual(worker)),
             Self::RunCrowd(Crowd { client, size, arrivals }) => {
                 write!(f, "{size} clients, {arrivals:?} {}", unusual(client))
             }

@@ -1,23 +1,30 @@
 //! A simulated Redis-compatible server: its keys, scripts, clock, settings and disk. It knows nothing of proxies.
 //!
-//! The commands about connections and other hosts are in [`world`](crate::world). [`replies`] and [`scripts`] compare
+//! The commands about connections and other hosts are in [`world`](crate::world). `replies`, `scripts` and `sessions` compare
 //! both with real servers.
 
 mod info;
 mod lua;
+#[cfg(test)]
 mod replies;
 pub(crate) mod resp;
+#[cfg(test)]
 mod scripts;
+#[cfg(test)]
+mod sessions;
 pub(crate) mod store;
+pub(crate) mod users;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use redlock_locks::primary::scripts::Script;
 use redlock_locks::protocol::Answer;
 use support::Random;
 
 use self::resp::{Command, bulk, count, error, ok};
 use self::store::{CROSSSLOT, Store, spans_slots};
+use self::users::Users;
 use crate::canaries::Canary;
 use crate::schedule::{How, Ms};
 
@@ -100,9 +107,19 @@ pub(crate) struct Server {
     /// The log as it was when the server stopped writing it.
     log: Option<Store>,
     scripts: BTreeSet<&'static str>,
+    /// The scripts that are not the engine's, by their digests.
+    other_scripts: BTreeMap<String, Bytes>,
+    pub(crate) users: Users,
+    pub(crate) max_clients: Option<usize>,
+    pub(crate) is_over_maxmemory: bool,
 }
 
 const SAVE_INTERVAL_S: u64 = 5;
+
+/// The proxy knows the script of Redisson's watchdog by its digest. Under that, every server has one that does the same.
+pub(crate) const WATCHDOG_DIGEST: &str = "8e19a1ddbdee9138df9f32a480c57addab4353d1";
+const WATCHDOG: &str =
+    "return redis.call('hexists', KEYS[1], ARGV[2]) == 1 and redis.call('pexpire', KEYS[1], ARGV[1]) or 0";
 
 impl Config {
     /// Falls back to what the product has.
@@ -120,6 +137,14 @@ impl Config {
 }
 
 impl Server {
+    /// Returns a server that is no member, whose exact clock begins at `epoch`. It counts its calls.
+    pub(crate) fn plain(product: Product, epoch: u64) -> Self {
+        let product = if product == Product::Valkey9 { product } else { Product::Redis7 };
+        let mut server = Self { product, clock_offset: epoch, clock_rate: 1_000, ..Self::default() };
+        server.store.calls = Some(BTreeMap::new());
+        server
+    }
+
     /// Sets the clock, from the world's time in microseconds.
     pub(crate) fn set_time(&mut self, micros: u64) {
         self.store.micros = self.clock_offset + micros * self.clock_rate / 1_000;
@@ -137,27 +162,7 @@ impl Server {
         self.store.is_clustered = self.is_clustered;
         match (&command.words[..], self.product) {
             _ if self.is_clustered && spans_slots(command.keys()) => error(CROSSSLOT),
-            ([b"EVAL", source, ..], _) => {
-                self.scripts.extend(command.script.filter(|it| it.source().len() == source.len()).map(Script::name));
-                lua::run(&mut self.store, source, command, self.canary)
-            }
-            ([b"EVALSHA", ..], _) => match command.script.filter(|script| self.scripts.contains(script.name())) {
-                Some(script) => lua::run(&mut self.store, script.source().as_bytes(), command, self.canary),
-                None => error("NOSCRIPT No matching script."),
-            },
-            ([b"SCRIPT", b"LOAD", source], _) => {
-                let script = resp::script_in(source).expect("one of the proxy's scripts");
-                self.scripts.insert(script.name());
-                bulk(script.digest())
-            }
-            ([b"SCRIPT", b"EXISTS", digests @ ..], _) => {
-                let is_loaded = |digest| resp::script_of(digest).is_some_and(|it| self.scripts.contains(it.name()));
-                Answer::Array(digests.iter().map(|digest| count(is_loaded(digest).into())).collect())
-            }
-            ([b"SCRIPT", b"FLUSH"], _) => {
-                self.scripts.clear();
-                ok()
-            }
+            ([b"EVAL" | b"EVALSHA" | b"SCRIPT", ..], _) => self.run_script_command(command),
             ([b"ROLE"], _) => {
                 let replicas = self.has_replica.then(|| Answer::Array(Vec::new()));
                 Answer::Array(vec![bulk(self.role()), Answer::Array(replicas.into_iter().collect())])
@@ -167,6 +172,7 @@ impl Server {
             ([b"CONFIG", b"SET", name, value], _) => self.configure(name, value),
             ([b"CONFIG", b"RESETSTAT"], _) => {
                 self.statistics = Statistics::default();
+                self.store.calls.iter_mut().for_each(BTreeMap::clear);
                 ok()
             }
             ([b"SAVE"], _) => {
@@ -190,6 +196,44 @@ impl Server {
             ([b"DELEX" | b"DELIFEQ", ..], _) => error("ERR unknown command"),
             ([b"SET", .., b"GET"], Product::Redis6) => error("ERR syntax error"),
             (words, _) => self.store.run(words),
+        }
+    }
+
+    fn run_script_command(&mut self, command: &Command<'_>) -> Answer {
+        match &command.words[..] {
+            [b"EVAL", source, ..] if command.script.is_none() => {
+                self.load_script(source);
+                lua::run(&mut self.store, source, command, None)
+            }
+            [b"EVALSHA", digest, ..] if let Some(source) = self.other_script(digest) => {
+                lua::run(&mut self.store, &source, command, None)
+            }
+            [b"SCRIPT", b"LOAD", source] if resp::script_in(source).is_none() => bulk(self.load_script(source)),
+            [b"EVAL", source, ..] => {
+                self.scripts.extend(command.script.filter(|it| it.source().len() == source.len()).map(Script::name));
+                lua::run(&mut self.store, source, command, self.canary)
+            }
+            [b"EVALSHA", ..] => match command.script.filter(|script| self.scripts.contains(script.name())) {
+                Some(script) => lua::run(&mut self.store, script.source().as_bytes(), command, self.canary),
+                None => error("NOSCRIPT No matching script."),
+            },
+            [b"SCRIPT", b"LOAD", source] => {
+                let script = resp::script_in(source).expect("one of the proxy's scripts");
+                self.scripts.insert(script.name());
+                bulk(script.digest())
+            }
+            [b"SCRIPT", b"EXISTS", digests @ ..] => {
+                let is_loaded = |digest| {
+                    self.other_script(digest).is_some()
+                        || resp::script_of(digest).is_some_and(|it| self.scripts.contains(it.name()))
+                };
+                Answer::Array(digests.iter().map(|digest| count(is_loaded(digest).into())).collect())
+            }
+            [b"SCRIPT", b"FLUSH"] => {
+                self.forget_scripts();
+                ok()
+            }
+            words => self.store.run(words),
         }
     }
 
@@ -236,7 +280,27 @@ impl Server {
     pub(crate) fn start(&mut self, run: String) {
         (self.run, self.config, self.statistics) = (run, self.file, Statistics::default());
         (self.started_s, self.saved_s, self.has_failed_to_save) = (self.seconds(), self.seconds(), false);
+        self.is_over_maxmemory = false;
+        self.store.calls.iter_mut().for_each(BTreeMap::clear);
+        self.forget_scripts();
+    }
+
+    fn load_script(&mut self, source: &[u8]) -> String {
+        let digest = lua::digest(source);
+        self.other_scripts.insert(digest.clone(), Bytes::copy_from_slice(source));
+        digest
+    }
+
+    fn other_script(&self, digest: &[u8]) -> Option<Bytes> {
+        if digest == WATCHDOG_DIGEST.as_bytes() {
+            return Some(WATCHDOG.into());
+        }
+        self.other_scripts.get(str::from_utf8(digest).ok()?).cloned()
+    }
+
+    fn forget_scripts(&mut self) {
         self.scripts.clear();
+        self.other_scripts.clear();
     }
 
     fn configure(&mut self, name: &[u8], value: &[u8]) -> Answer {
@@ -247,6 +311,9 @@ impl Server {
             (b"maxmemory-policy", b"noeviction", false) => self.config.eviction = Eviction::Never,
             (b"maxmemory-policy", b"volatile-lru", false) => self.config.eviction = Eviction::Volatile,
             (b"maxmemory-policy", b"allkeys-lru", false) => self.config.eviction = Eviction::AllKeys,
+            (b"maxmemory", b"0" | b"1", false) => self.is_over_maxmemory = value == b"1",
+            (b"maxclients", count, false) => self.max_clients = Some(resp::number(count)),
+            _ if self.store.calls.is_some() => panic!("the simulated server cannot set {}", name.escape_ascii()),
             _ => return error("ERR Unknown option or number of arguments for CONFIG SET"),
         }
         ok()

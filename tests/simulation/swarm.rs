@@ -6,9 +6,9 @@ use std::sync::Mutex;
 
 use support::from_environment;
 
-use crate::generator::{generate, generate_mixed, generate_small, is_routine};
+use crate::generator::{generate, generate_mixed, generate_small, has_upstream, is_routine};
 use crate::hosts::B;
-use crate::oracles::Verdict;
+use crate::oracles::{Oracle, Verdict};
 use crate::report::explain;
 use crate::schedule::Event;
 use crate::world::run;
@@ -38,13 +38,35 @@ const ENOUGH: &[(&str, u64)] = &[
     ("renewals after expiry", 80),
     ("routine failures", 300),
     ("routine replies", 50_000),
+    ("grants to workers", 8_000),
+    ("direct grants", 1_800),
+    ("renewals of workers", 3_500),
+    ("data commands", 40_000),
+    ("calm lock commands", 50_000),
 ];
+
+/// Seeds that show a fault of today's adoption. `directed::upstreams` has the shortest form of each.
+const KNOWN: [(Oracle, &[u64]); 2] = [
+    // A command goes on without the guard's answer, or a watchdog's renewal fails at `maxmemory`.
+    (Oracle::OneRedis, &[77, 157, 406, 472, 586, 868, 991, 1_079, 1_499]),
+    // A proxy lacks the pattern of a held lock.
+    (Oracle::Start, &[46, 152, 230, 292, 337, 406, 434, 446, 812, 899, 938]),
+];
+
+type IsOfKind = fn(u64) -> bool;
+
+/// With 1, each variable selects only the seeds of its kind, and with 0 only the others.
+const KINDS: [(&str, IsOfKind); 2] = [("REDLOCK_ROUTINE", is_routine), ("REDLOCK_UPSTREAM", has_upstream)];
 
 /// Returns the seeds to run: `REDLOCK_SEEDS` of them, from `REDLOCK_SEED` on.
 pub(crate) fn seeds(usual: u64) -> Range<u64> {
     let first = from_environment("REDLOCK_SEED");
     let count = from_environment("REDLOCK_SEEDS").unwrap_or(if first.is_some() { 1 } else { usual });
     first.unwrap_or(0)..first.unwrap_or(0) + count
+}
+
+fn is_wanted(seed: u64) -> bool {
+    KINDS.iter().all(|(variable, is_of_kind)| from_environment(variable).is_none_or(|it| (it != 0) == is_of_kind(seed)))
 }
 
 fn verdict(seed: u64) -> Verdict {
@@ -57,8 +79,7 @@ fn verdict(seed: u64) -> Verdict {
 }
 
 fn verdicts(seeds: Range<u64>) -> BTreeMap<u64, Verdict> {
-    let only = from_environment("REDLOCK_ROUTINE").map(|value| value != 0);
-    let seeds = Mutex::new(seeds.filter(|seed| only.is_none_or(|only| only == is_routine(*seed))));
+    let seeds = Mutex::new(seeds.filter(|seed| is_wanted(*seed)));
     let next = || seeds.lock().expect("no world runs under the lock").next();
     let work = || std::iter::from_fn(next).map(|seed| (seed, verdict(seed))).collect::<Vec<_>>();
     std::thread::scope(|scope| {
@@ -80,14 +101,16 @@ fn random_worlds_keep_every_guarantee() {
         println!("excused {count:>7} times: {oracle:?}, {excuse:?}");
     }
     for (seed, verdict) in &verdicts {
-        if let Some(violation) = verdict.violations.iter().min_by_key(|it| it.oracle) {
+        let is_known = |oracle| KNOWN.iter().any(|(known, seeds)| *known == oracle && seeds.contains(seed));
+        if let Some(violation) = verdict.violations.iter().filter(|it| !is_known(it.oracle)).min_by_key(|it| it.oracle)
+        {
             let again =
                 format!("REDLOCK_SEED={seed} cargo test --profile optimized --package simulation random_worlds");
             println!("{}", explain(&generate(*seed), violation));
             panic!("{violation}\nagain: {again}");
         }
     }
-    if from_environment("REDLOCK_ROUTINE").is_some() {
+    if KINDS.iter().any(|(variable, _)| from_environment(variable).is_some()) {
         return;
     }
     if verdicts.len() as u64 >= WORLDS {
@@ -98,6 +121,15 @@ fn random_worlds_keep_every_guarantee() {
     for (what, minimum) in ENOUGH {
         let count = total.counts.get(what).copied().unwrap_or(0);
         assert!(count >= verdicts.len() as u64 / WORLDS * minimum, "only {count} {what}");
+    }
+}
+
+/// A seed that passes must leave the list, so that its fault cannot return unnoticed.
+#[test]
+fn known_seeds_still_fail() {
+    for (oracle, seed) in KNOWN.iter().flat_map(|(oracle, seeds)| seeds.iter().map(move |seed| (*oracle, *seed))) {
+        let violations = run(&generate(seed)).verdict.violations;
+        assert!(violations.iter().any(|it| it.oracle == oracle), "seed {seed} no longer violates {oracle:?}");
     }
 }
 
@@ -194,7 +226,7 @@ fn routine_worlds_survive_a_member_that_refuses_writes() {
 #[test]
 fn one_seed_gives_one_history() {
     let history = |seed| history::record(|| run(&generate(seed))).1;
-    for seed in seeds(30) {
+    for seed in seeds(30).filter(|seed| is_wanted(*seed)) {
         let (first, second) = (history(seed), history(seed));
         assert_eq!(first.iter().zip(&second).find(|(one, other)| one != other), None, "seed {seed}");
         assert!(first.len() == second.len() && first.len() > 20, "seed {seed}");

@@ -1,36 +1,47 @@
 //! The one world in which every schedule runs.
 //!
-//! The proxies' lock engines run unchanged, as tasks on a paused tokio clock. Only their sockets, name lookups and
+//! The proxies run unchanged, as tasks on a paused tokio clock. Only their sockets, name lookups and
 //! randomness are replaced. Everything else is this module's state, which belongs to the thread, as the runtime does.
 
 mod events;
+mod harness;
 mod machine;
 mod monitors;
 mod network;
 mod operator;
 mod overtaking;
+mod ports;
 mod proxy;
 mod routine;
 mod serving;
+mod sessions;
+mod sockets;
+mod upstreams;
+mod whole_proxy;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use support::Random;
+use tokio::runtime::LocalOptions;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::machine::Machine;
 use self::monitors::Monitors;
 pub(crate) use self::monitors::key_tag;
 pub(crate) use self::network::Connection;
 use self::network::{Direction, Network};
+pub(crate) use self::ports::connect;
 pub(crate) use self::proxy::{Process, Proxy, Settings};
 use self::serving::Trap;
+pub(crate) use self::upstreams::{Front, upstream_address};
 use crate::canaries::Memory;
 use crate::history;
-use crate::hosts::{FIRST_SENTINEL, Host, Hosts, MASTERS, MEMBERS, NONE, PROXIES, SENTINELS, SERVERS};
+use crate::hosts::{FIRST_OTHER, HOSTS, Host, Hosts, MASTERS, MEMBERS, NONE, PROXIES, SENTINELS, SERVERS};
 use crate::oracles::{self, Ledger, Oracle, Truth, Verdict};
 use crate::schedule::{Discovery, Event, Ms, Schedule, Setup};
 use crate::server::{Config, Server};
@@ -50,8 +61,13 @@ pub(crate) struct World {
     pub(crate) healed_at: Ms,
     pub(crate) random: Random,
     pub(crate) up: Hosts,
+    /// By host. Those of the hosts that are no servers stay unused.
     pub(crate) servers: Vec<Server>,
-    pub(crate) conditions: [Condition; FIRST_SENTINEL],
+    /// The folder of each server that a scenario has started, by which a restart finds its disk.
+    folders: BTreeMap<Host, PathBuf>,
+    /// The server to which the first upstream's address leads.
+    pub(crate) upstream: Host,
+    pub(crate) conditions: [Condition; HOSTS],
     /// The server to which each member's address, name, service or slot leads.
     pub(crate) masters: [Host; MEMBERS],
     pub(crate) monitors: Monitors,
@@ -86,6 +102,10 @@ pub(crate) struct Condition {
     pub(crate) disk_full_until: Ms,
     pub(crate) memory_full_until: Ms,
     pub(crate) refuses_writes_until: Ms,
+    /// Until then it turns new connections away.
+    pub(crate) clients_full_until: Ms,
+    /// Until then it accepts connections, and runs nothing.
+    pub(crate) frozen_until: Ms,
     /// When it will have run all requests so far, in microseconds.
     pub(crate) idle_at: u64,
 }
@@ -95,7 +115,9 @@ enum Due {
     Start(Host),
     Thaw(usize),
     Delivery(usize, Direction),
-    Writable(usize),
+    Writable(usize, Direction),
+    /// The timeout of a blocked command.
+    Unblock(usize),
     Tick,
 }
 
@@ -136,18 +158,25 @@ pub(crate) fn millis(duration: Duration) -> Ms {
 
 /// Runs `schedule`, heals the world, and returns it with the verdict of all oracles.
 pub(crate) fn run(schedule: &Schedule) -> World {
+    let mut world = host(schedule.setup.clone(), play(schedule));
+    world.compare_with_one_redis(schedule);
+    world
+}
+
+/// Runs `plot` in a new world, and returns that world.
+pub(crate) fn host(setup: Setup, plot: impl Future<Output = ()>) -> World {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_time().start_paused(true).build().expect("it needs no I/O");
-    network::install();
+    let runtime =
+        runtime.enable_time().start_paused(true).build_local(LocalOptions::default()).expect("it needs no I/O");
+    let _installed = harness::install();
     notice_panics();
     crate::history::capture_logs();
     runtime.block_on(async {
-        drop(WORLD.take());
-        WORLD.set(Some(World::new(schedule.setup.clone())));
+        WORLD.set(Some(World::new(setup)));
         tokio::select! {
             biased;
             () = follow_agenda() => {}
-            () = play(schedule) => {}
+            () = plot => {}
         }
         let mut world = WORLD.take().expect("it was set");
         if HAS_PANICKED.take() {
@@ -179,9 +208,7 @@ async fn play(schedule: &Schedule) {
     if !has_begun {
         return with(|world| world.judge(Oracle::Recovery, None, None, "a new set does not begin"));
     }
-    for (at, event) in schedule.events.iter().filter(|(at, _)| *at < schedule.length) {
-        with(|world| world.plan(world.now + at, Due::Event(Box::new(event.clone()))));
-    }
+    with(|world| world.plan_events(schedule));
     for (at, event) in &schedule.events {
         if let Event::Alone(trigger, failure) = event {
             sleep(with(|world| (world.began + at).saturating_sub(world.now))).await;
@@ -210,8 +237,10 @@ impl World {
             began: Ms::MAX,
             healed_at: Ms::MAX,
             up: NONE,
-            servers: SERVERS.iter().map(|host| server(&setup, host % MEMBERS, &mut random)).collect(),
-            conditions: Default::default(),
+            servers: (0..HOSTS).map(|host| server(&setup, host, &mut random)).collect(),
+            folders: BTreeMap::new(),
+            upstream: FIRST_OTHER,
+            conditions: [Condition::default(); HOSTS],
             masters: std::array::from_fn(|member| member),
             monitors: Monitors::new(),
             network: Network::new(&setup, &mut random),
@@ -237,6 +266,7 @@ impl World {
         let replicas = world.monitored().standbys();
         (MASTERS | SENTINELS | replicas).iter().for_each(|host| world.start(host));
         replicas.iter().for_each(|replica| world.demote(replica));
+        world.start_upstreams();
         world
     }
 
@@ -246,6 +276,13 @@ impl World {
         server.set_time(condition.idle_at.max(self.now * 1_000));
         server.is_disk_full = self.now < condition.disk_full_until;
         server
+    }
+
+    /// Plans the events of `schedule`, whose time scale begins now.
+    pub(crate) fn plan_events(&mut self, schedule: &Schedule) {
+        for (at, event) in schedule.events.iter().filter(|(at, _)| *at < schedule.length) {
+            self.plan(self.now + at, Due::Event(Box::new(event.clone())));
+        }
     }
 
     fn plan(&mut self, at: Ms, due: Due) {
@@ -268,10 +305,13 @@ impl World {
                 Due::Start(host) => self.start(host),
                 Due::Thaw(process) => self.thaw(process),
                 Due::Delivery(connection, direction) => self.deliver(connection, direction),
-                Due::Writable(connection) => self.network.connections[connection].wake(),
+                Due::Writable(connection, direction) => self.network.connections[connection].end(direction).wake(),
+                Due::Unblock(connection) => self.try_unblocking(connection),
                 Due::Tick => {
                     self.plan(self.now + TICK, Due::Tick);
                     self.monitor();
+                    self.replicate_upstream();
+                    self.note_open_ports();
                     self.save_periodically();
                     self.watch();
                 }
@@ -280,8 +320,12 @@ impl World {
     }
 }
 
-fn server(setup: &Setup, member: usize, random: &mut Random) -> Server {
-    let mut server = Server::default();
+fn server(setup: &Setup, host: Host, random: &mut Random) -> Server {
+    if !SERVERS.has(host) {
+        return Server::plain(setup.products[0], EPOCH);
+    }
+
+    let (mut server, member) = (Server::default(), host % MEMBERS);
     (server.product, server.canary, server.hides_limits) = (setup.products[member], setup.canary, setup.hides_limits);
     server.is_recent = setup.seed.is_multiple_of(2);
     server.file = Config::new(server.product, setup.disks[member], setup.eviction);

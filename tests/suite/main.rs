@@ -1,5 +1,8 @@
 //! Integration tests that run the proxy binary or the simulation, with one module per feature or guarantee.
 
+#[macro_use]
+extern crate simulation;
+
 mod admin;
 mod adopt;
 mod architecture;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use redlock_core::lock::{AdoptedRecord, Moment, NodeId, ReleaseVote, Resource, Revision, TakeOverVote, Ttl};
 use redlock_locks::clock::Clock;
+use redlock_locks::entropy::SystemEntropy;
 use redlock_locks::primary::operation::{Release, Revise};
 use redlock_locks::primary::{Ballot, NoVoteReason, Operation, Ticket, Vote};
 use redlock_locks::set::Primaries;
@@ -53,7 +54,7 @@ pub(crate) async fn connect(server: &Server, clock: Clock) -> Primaries {
     let set = set.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let settings = SettingsArgs { primaries: vec![server.address()], set, ..SettingsArgs::default() };
     let (config, _) = Config::load(&settings.sources([])).expect("a valid configuration");
-    let primaries = Primaries::connect(&config, clock, &Arc::default());
+    let primaries = Primaries::connect(&(&config).into(), clock, &(Arc::new(SystemEntropy) as _), &Arc::default());
     eventually(async || primaries.voting() == 1, "the primary to vote").await;
     primaries
 }

@@ -48,7 +48,7 @@ impl Claim {
         let is_ending = known.is_none_or(|(_, end)| end < Instant::now() + max_ttl * 3 / 2);
         if may_lock && is_ending {
             *known = Some((database, Instant::now() + 2 * max_ttl));
-            tokio::spawn(Arc::clone(self).extend(database, 2 * max_ttl));
+            tokio::spawn(self.locks.coordinator().clock().host(Arc::clone(self).extend(database, 2 * max_ttl)));
         }
         Ok(())
     }

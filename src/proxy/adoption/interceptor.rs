@@ -195,7 +195,8 @@ impl Interceptor {
 
         let digest = self.adopt.missing_script(request, &self.adoption.scripts)?;
         self.has_asked_for_script = true;
-        Some(Verdict::WaitFor(tokio::spawn(Arc::clone(&self.adoption.peers).fetch_script(digest))))
+        let fetch = Arc::clone(&self.adoption.peers).fetch_script(digest);
+        Some(Verdict::WaitFor(tokio::spawn(self.adoption.coordinator.clock().host(fetch))))
     }
 
     /// Checks whether the proxy has to answer the request at the start of `bytes`.

@@ -64,6 +64,7 @@ impl Adoption {
                 return Ok(Acquired::Refused);
             }
             tokio::select! {
+                biased;
                 () = sleep_until(deadline.min(Instant::now() + UPSTREAM_LOCK_POLL)) => {}
                 () = client.wait_cancelled() => return Ok(client.end_of_wait()),
             }

@@ -23,7 +23,7 @@
 //! `<switched> <causes> <databases> <failure>`, where `<switched>` is `true` or `false`, and commas separate the items
 //! of the lists.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,7 +31,6 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use redlock_adopt::{Adopt, Cause, ScriptDigest, ScriptTexts, shown};
 use redlock_locks::adopted::AdoptedLocks;
-use redlock_locks::entropy::{Entropy, SystemEntropy};
 use redlock_metrics::counters::Counters;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -63,7 +62,7 @@ pub(super) struct Peers {
 #[derive(Default)]
 struct State {
     /// Each with the time of its last message.
-    peers: HashMap<u64, (Peer, Instant)>,
+    peers: BTreeMap<u64, (Peer, Instant)>,
     /// Those that have shut down, and when. Each may return unchanged, so it counts until another proxy starts or it is forgotten.
     departed: VecDeque<(Peer, Instant)>,
     /// The senders and IDs of the latest messages, since each arrives through every primary.
@@ -206,17 +205,17 @@ impl Peers {
 
         // Otherwise a rolling restart would lose the scripts that clients load only once.
         for text in self.scripts.lock_scripts() {
-            self.send(SystemEntropy.jitter(), "keep", &text);
+            self.send(self.new_id(), "keep", &text);
         }
         if self.is_involved() {
-            self.send(SystemEntropy.jitter(), "gone", b"");
+            self.send(self.new_id(), "gone", b"");
         }
     }
 
     /// Returns this proxy, and then those that answer now or have been heard recently, each with its findings for `pattern`
     /// if it has sent them. Only one roll call may run at a time.
     pub(super) async fn roll_call(self: &Arc<Self>, pattern: &[u8]) -> Vec<(Peer, Option<Findings>)> {
-        let id = SystemEntropy.jitter();
+        let id = self.new_id();
         self.state.lock().findings = (id, HashMap::new());
         self.announce("call");
         self.send(id, "check", pattern);
@@ -271,17 +270,17 @@ impl Peers {
     /// Has all proxies ask their clients for the unseen scripts of `pattern`.
     pub(super) fn ask_for_scripts(&self, pattern: &[u8]) {
         self.rehearsals.ask_for_scripts(pattern);
-        self.send(SystemEntropy.jitter(), "scripts", pattern);
+        self.send(self.new_id(), "scripts", pattern);
     }
 
     fn answer_check(self: &Arc<Self>, id: u64, pattern: Bytes) {
         let peers = Arc::clone(self);
-        tokio::spawn(async move {
+        tokio::spawn(self.locks.coordinator().clock().host(async move {
             let Ok(_permit) = peers.check_permits.try_acquire() else { return };
             let (findings, upstream) = peers.check(&pattern).await;
-            peers.send(SystemEntropy.jitter(), "upstream", upstream.encode().as_bytes());
+            peers.send(peers.new_id(), "upstream", upstream.encode().as_bytes());
             peers.send(id, "findings", findings.encode().as_bytes());
-        });
+        }));
     }
 
     /// Asks the other proxies for a script, and caches it if one has it.
@@ -297,7 +296,7 @@ impl Peers {
         if awaited.is_empty() || self.scripts.knows(digest) {
             return;
         }
-        let id = SystemEntropy.jitter();
+        let id = self.new_id();
         let (done, answered) = oneshot::channel();
         self.state.lock().lookups.insert(id, Lookup { digest, awaited, _done: done });
         self.send(id, "wanted", digest.to_string().as_bytes());
@@ -450,7 +449,11 @@ impl Peers {
         if *has_left {
             return;
         }
-        self.send(SystemEntropy.jitter(), kind, format!("{} {}", self.own().tags.join(","), self.name).as_bytes());
+        self.send(self.new_id(), kind, format!("{} {}", self.own().tags.join(","), self.name).as_bytes());
+    }
+
+    fn new_id(&self) -> u64 {
+        self.locks.coordinator().entropy().jitter()
     }
 
     fn send(&self, id: u64, kind: &str, content: &[u8]) {

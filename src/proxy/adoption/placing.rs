@@ -6,7 +6,7 @@
 //! 4. Without the upstream, the code runs without a shadow, unless the pattern has a [mark](super::marks).
 //! 5. Before a lock begins or goes on on the upstream, the pattern is marked, and the primaries must not have the lock.
 //!
-//! `tests/model` checks these rules.
+//! The simulation's worlds with an upstream check these rules against one Redis.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,6 @@ use futures_util::future::try_join_all;
 use redlock_adopt::{Guard, KeyChange, LockCode, OnFree, shown};
 use redlock_locks::adopted::{Served, Unserved};
 use redlock_locks::coordinator::ClientPresence;
-use redlock_locks::entropy::{Entropy, SystemEntropy};
 use redlock_resp::{Reply, parse_integer};
 use tokio::time::{Instant, sleep};
 
@@ -158,7 +157,10 @@ impl Placing<'_> {
     }
 
     fn new_entry(&self) -> Entry {
-        Entry { name: format!("c{:x}", SystemEntropy.jitter()), ends: Instant::now() + self.entry_time() }
+        Entry {
+            name: format!("c{:x}", self.adoption.coordinator.entropy().jitter()),
+            ends: Instant::now() + self.entry_time(),
+        }
     }
 
     /// A command's entry outlasts the lock even if the proxy fails right after its reply.
@@ -345,6 +347,7 @@ impl Placing<'_> {
         };
 
         let reply = tokio::select! {
+            biased;
             reply = self.link.ask(self.code.enclosed(on_free)) => reply,
             () = abandoned => None,
         };

@@ -22,7 +22,6 @@ use parking_lot::Mutex;
 use redlock_adopt::{Adopt, ScriptDigest, shown};
 use redlock_core::lock::Resource;
 use redlock_locks::adopted::AdoptedLocks;
-use redlock_locks::entropy::{Entropy, SystemEntropy};
 use redlock_locks::primary::MaxTtl;
 use redlock_metrics::counters::Counters;
 use tokio::sync::Notify;
@@ -225,7 +224,7 @@ impl Switches {
             return Some(false);
         }
 
-        let flag = format!("echo:{:x}", SystemEntropy.jitter());
+        let flag = format!("echo:{:x}", self.locks.coordinator().entropy().jitter());
         self.locks.extend_flag(flag.as_bytes(), PEER_INTERVAL, 0).await.ok()?;
         // That primary may be slower than the quorum.
         sleep(self.locks.coordinator().answer_time()).await;
@@ -259,11 +258,12 @@ impl Switches {
 
     /// Keeps the stages current, for as long as the proxy runs.
     pub(super) async fn run(self: Arc<Self>, counters: Arc<Counters>) {
+        let clock = self.locks.coordinator().clock();
         let mut scans = JoinSet::new();
         let mut has_scanner = vec![false; self.patterns.len()];
         if self.adopt.has_shadows && !self.patterns.is_empty() {
             let switches = Arc::clone(&self);
-            scans.spawn(async move { switches.check_upstream().await });
+            scans.spawn(clock.host(async move { switches.check_upstream().await }));
         }
 
         loop {
@@ -271,11 +271,12 @@ impl Switches {
             counters.adopt_patterns_on_upstream.set(self.count_marked().await);
             for (index, pattern) in self.patterns.iter().enumerate() {
                 if self.needs_scan(pattern) && !std::mem::replace(&mut has_scanner[index], true) {
-                    scans.spawn(Arc::clone(&self).mark_missed_locks(index));
+                    scans.spawn(clock.host(Arc::clone(&self).mark_missed_locks(index)));
                 }
             }
 
             tokio::select! {
+                biased;
                 () = sleep(pause) => {}
                 () = self.changed.notified() => {}
             }

@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use redlock_adopt::{Idiom, ScriptDigest, shown};
 use redlock_resp::HASH_REMEDY;
+use tokio::time::Instant;
 
 use super::Adoption;
 use crate::clients::Client;

@@ -11,6 +11,7 @@ use futures_util::future::{OptionFuture, join_all};
 use redlock_adopt::{LockCode, Renewals, Watchdog, shown};
 use redlock_locks::coordinator::ClientPresence;
 use redlock_resp::Reply;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Adoption;
@@ -52,16 +53,20 @@ async fn renew_adopted(
 ) -> Renewal {
     let adoption = Arc::clone(adoption);
     let key = shown(code.resource.as_bytes());
+    let (result, renewal) = oneshot::channel();
     // A task of its own, because a proposal must not be cancelled when the reply is due.
-    let renewal = tokio::spawn(async move {
+    tokio::spawn(adoption.coordinator.clock().host(async move {
         let presence = Arc::<ClientPresence>::default();
         let mut serving = pin!(serve(&code, link.as_ref(), &adoption, &presence));
-        if let Ok(outcome) = timeout(WATCHDOG_RETRY_TIME, &mut serving).await {
-            return outcome.replies;
-        }
-        presence.leave();
-        serving.await.replies
-    });
+        let outcome = if let Ok(outcome) = timeout(WATCHDOG_RETRY_TIME, &mut serving).await {
+            outcome
+        } else {
+            presence.leave();
+            serving.await
+        };
+        let _ = result.send(outcome.replies);
+    }));
+
     match timeout_at(deadline, renewal).await {
         // The script's only error is WRONGTYPE: the key has another holder.
         Ok(Ok(Ok(replies))) => Ok(replies == [Reply::Integer(1)]),

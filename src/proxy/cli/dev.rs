@@ -33,7 +33,7 @@ use tracing::{info, warn};
 use super::args::{DevArgs, ExecArgs, SettingsArgs};
 use super::{Exit, exec, log, print};
 use crate::config::{Address, Config, Problems};
-use crate::server::{BindError, Server};
+use crate::server::{BindError, Machine, Server};
 use crate::telemetry;
 
 /// The port to which `redis-cli` connects by default.
@@ -174,7 +174,7 @@ async fn serve(
         shutdown.wait().await;
     };
     tokio::select! {
-        _ = server.run(async { _ = stopped.await }) => {}
+        _ = server.start(Machine::real()).serve(async { _ = stopped.await }) => {}
         () = signals => {}
     }
     Ok(())

@@ -58,6 +58,8 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         relays_holders_passwords: false.into(),
         own_addresses: OnceLock::new(),
         sentinel_failures: FailureLog::default(),
+        clock: Clock::System,
+        entropy: Arc::new(SystemEntropy),
         counters: Arc::default(),
     })
 }

@@ -1,5 +1,4 @@
 mod bind;
-mod signals;
 
 use super::*;
 

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use redlock_locks::clock::Clock;
 use redlock_net::tls::{Failure, ServerTls};
 use redlock_net::{Listener, Peer, Socket};
 use tokio::sync::watch;
@@ -101,7 +102,8 @@ impl Accepted {
             let tls = self.configured.tls.clone();
             let origin = Origin::of(&peer, &self.configured);
             let id = service.clients.next_id();
-            self.sessions.spawn(InOrder::new(Arc::clone(&self.lobby), async move {
+            let clock = service.clock;
+            let session = async move {
                 let socket = match tls {
                     None => Some(socket),
                     // Boxed, so that the handshake's memory is freed before the session begins.
@@ -111,7 +113,12 @@ impl Accepted {
                     super::serve(service, socket, peer, origin, id).await;
                 }
                 drop(permit);
-            }));
+            };
+            match clock {
+                // A simulation has one thread, which keeps the order by itself.
+                Clock::Simulated(_) => self.sessions.spawn(clock.host(session)),
+                _ => self.sessions.spawn(InOrder::new(Arc::clone(&self.lobby), session)),
+            };
             return;
         }
         service.report_rejection(&peer);
@@ -138,12 +145,14 @@ impl Accepted {
 async fn begin_tls(service: &Service, socket: Socket, peer: &Peer, tls: &ServerTls) -> Option<Socket> {
     let deadline = async {
         tokio::select! {
+            biased;
             () = sleep(TLS_HANDSHAKE) => {}
             // A drain shortens the timeout: a client that has not finished its handshake has no request to lose.
             () = service.drain.begun() => sleep(service.drain_idle_timeout).await,
         }
     };
     tokio::select! {
+        biased;
         begun = socket.accept_tls(tls) => match begun {
             Ok(socket) => return Some(socket),
             Err(error) if Failure::of(&error).is_some() => {

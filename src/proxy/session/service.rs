@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use redlock_core::lock::{Moment, Resource};
@@ -16,6 +16,7 @@ use redlock_metrics::counters::Counters;
 use redlock_metrics::latency::Latency;
 use redlock_net::Peer;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 use super::accept::ConnectionPermits;
 use super::operators::{Details, Objections};
@@ -89,6 +90,7 @@ pub struct ServerInfo {
     pub started: Moment,
     /// A random hex identifier, generated at each start.
     pub run_id: String,
+    pub host_name: String,
     /// The first TCP port that is listened on; 0 when there is none.
     pub tcp_port: u16,
     /// Maximum number of concurrent clients, capped by the file descriptor limit.
@@ -109,15 +111,15 @@ impl Service {
         max_ttl: MaxTtl,
         primaries: impl Fn() -> Snapshot + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let upstreams = Upstreams::new(config, &counters).map(Arc::new);
+        let upstreams = Upstreams::new(config, &counters).map(|it| Arc::new(it.beside(&coordinator)));
         let drain_idle_timeout = config.shutdown_grace / DRAIN_IDLE_FRACTION;
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = &server_info.host_name;
         let name = format!("{host}:{}", server_info.tcp_port);
         let clients = Clients::new();
         Arc::new(Self {
             adoption: Adoption::new(config, &coordinator, &counters, &max_ttl, upstreams.clone(), name.clone()),
             name: name.as_str().into(),
-            via: via(config, &host, server_info.tcp_port).into(),
+            via: via(config, host, server_info.tcp_port).into(),
             objections: Objections::new(&coordinator, name),
             details: Details::new(&coordinator, &clients),
             clock: coordinator.clock(),

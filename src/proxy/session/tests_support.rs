@@ -308,6 +308,7 @@ impl Proxy {
         );
         let renewals = tokio::spawn(Arc::clone(&coordinator).run_renewals());
         let server_info = ServerInfo {
+            host_name: "host".to_owned(),
             started: Moment::from_micros(0),
             run_id: "0".repeat(40),
             tcp_port: 0,

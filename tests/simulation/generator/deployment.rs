@@ -46,6 +46,7 @@ pub(super) fn setup(seed: u64, random: &mut Random) -> Setup {
         } else {
             random.pick(&[Eviction::Volatile, Eviction::AllKeys])
         },
+        upstream_disk: None,
         hides_limits: !is_prepared && random.percent(25),
         hides_replicas: random.percent(40),
         round_trip: random.pick(&[(1, 1), (1, 4), (1, 4), (2, 20), (2, 60)]),

@@ -7,6 +7,10 @@ pub(crate) enum Excuse {
     OwnProxyFailed,
     /// The guarantees: a request whose client or proxy fails before the reply may block its lock until its ttl ends.
     Orphan,
+    /// Limit 1.19: the lock would have two holders on one Redis too.
+    AsOnOneRedis,
+    /// Relaying: while an upstream without a password is down, `RLOCK` is open to a restricted user, as to any anonymous client.
+    OpenUpstream,
 
     /// Limit 1.4: another client ends the lock, with `RBREAK`.
     Broken,

@@ -30,6 +30,7 @@ pub(crate) struct Ledger {
     pub(crate) grants: Vec<Grant>,
     /// The histories of random programs, each with its set and its lock.
     pub(crate) programs: Vec<(usize, usize, Arc<Workload>)>,
+    pub(crate) workers: super::workers::Workers,
     pub(crate) clients: usize,
     pub(crate) finished_clients: usize,
     pub(super) open: BTreeSet<usize>,

@@ -128,6 +128,7 @@ impl World {
             Value::Set(readers) => {
                 readers.iter().map(|it| (it.1.clone(), until.min(server.time_of(it.0 + 1)))).collect()
             }
+            Value::Hash(_) | Value::List(_) => unreachable!("no proxy writes that type to a member"),
         };
         tokens.retain(|(_, until)| self.now < *until);
         tokens

@@ -11,7 +11,7 @@ use super::{Config, Eviction, Product, Server};
 type Show<'a> = &'a mut dyn FnMut(&str, &dyn Display);
 
 impl Server {
-    pub(super) fn info(&self, section: Option<&[u8]>, port: u16) -> String {
+    pub(crate) fn info(&self, section: Option<&[u8]>, port: u16) -> String {
         let mut text = String::new();
         let show: Show<'_> = &mut |name, value| write!(text, "{name}:{value}\r\n").expect("a string takes any text");
         let wants = |name: &str| section.is_none_or(|section| section == b"all" || section == name.as_bytes());
@@ -50,6 +50,26 @@ impl Server {
         }
         if wants("cluster") {
             show("cluster_enabled", &u8::from(self.is_clustered));
+        }
+        text
+    }
+
+    /// Returns the fields that applications and tests read.
+    pub(crate) fn usage(&self, section: Option<&[u8]>) -> String {
+        let (mut text, calls) = (String::new(), self.store.calls.iter().flatten());
+        let show: Show<'_> = &mut |name, value| write!(text, "{name}:{value}\r\n").expect("a string takes any text");
+        assert!(section != Some(b"errorstats"), "the simulated server counts no errors");
+
+        if matches!(section, Some(b"all" | b"commandstats")) {
+            calls.clone().for_each(|(name, calls)| show(&format!("cmdstat_{name}"), &format_args!("calls={calls}")));
+        }
+        if matches!(section, None | Some(b"all" | b"stats")) {
+            show("total_commands_processed", &calls.map(|(_, calls)| calls).sum::<u64>());
+        }
+        if matches!(section, None | Some(b"all" | b"keyspace")) {
+            self.store
+                .sizes()
+                .for_each(|(database, keys)| show(&format!("db{database}"), &format_args!("keys={keys}")));
         }
         text
     }

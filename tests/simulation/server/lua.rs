@@ -1,5 +1,6 @@
-//! Runs the proxy's scripts on a [`Store`], in Lua 5.1 as Redis does.
+//! Runs scripts on a [`Store`], in Lua 5.1 as Redis does.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::HashMap;
 
@@ -13,7 +14,10 @@ use crate::canaries::Canary;
 
 /// Returns a function that calls a script with its keys and arguments, and turns a failure into an error reply.
 const RUNTIME: &str = "
-    redis = {pcall = ...}
+    redis = {}
+    redis.pcall, redis.acl_check_cmd, redis.sha1hex = ...
+    function redis.error_reply(text) return {err = text} end
+    function redis.status_reply(text) return {ok = text} end
     function redis.call(...)
       local reply = redis.pcall(...)
       if type(reply) == 'table' and reply.err then error(reply) end
@@ -30,8 +34,8 @@ const RUNTIME: &str = "
 struct Interpreter {
     lua: Lua,
     call: Function,
-    /// By the script's name, the length of its source, and the canary.
-    compiled: HashMap<(&'static str, usize, Option<Canary>), Function>,
+    /// By the name or else the digest of the script, the length of its source, and the canary.
+    compiled: HashMap<(Cow<'static, str>, usize, Option<Canary>), Function>,
 }
 
 thread_local! {
@@ -43,7 +47,8 @@ pub(super) fn run(store: &mut Store, source: &[u8], command: &Command<'_>, canar
     let (name, key_count, words) =
         (command.script.map_or("", |it| it.name()), command.keys().len(), &command.words[3..]);
     INTERPRETER.with_borrow_mut(|Interpreter { lua, call, compiled }| {
-        let function = compiled.entry((name, source.len(), canary)).or_insert_with(|| {
+        let identity = if name.is_empty() { digest(source).into() } else { name.into() };
+        let function = compiled.entry((identity, source.len(), canary)).or_insert_with(|| {
             let source = str::from_utf8(source).expect("ASCII");
             let source = canary.map_or(source.to_owned(), |canary| canary.in_script(name, source));
             lua.load(source).set_name(name).into_function().expect("the script compiles")
@@ -56,6 +61,10 @@ pub(super) fn run(store: &mut Store, source: &[u8], command: &Command<'_>, canar
     })
 }
 
+pub(super) fn digest(text: &[u8]) -> String {
+    sha1_smol::Sha1::from(text).digest().to_string()
+}
+
 impl Interpreter {
     fn new() -> mlua::Result<Self> {
         let lua = Lua::new();
@@ -63,11 +72,23 @@ impl Interpreter {
         let command = lua.create_function(|lua, words: Variadic<Value>| {
             let words: Vec<Vec<u8>> = words.iter().map(word).collect();
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            let answer = lua.app_data_mut::<Store>().expect("it was set").run(&words);
+            let mut store = lua.app_data_mut::<Store>().expect("it was set");
+            store.count_call(&words);
+            let answer = denial(&store, &words).unwrap_or_else(|| store.run(&words));
             value(lua, answer)
         })?;
-        Ok(Self { call: lua.load(RUNTIME).call(command)?, lua, compiled: HashMap::new() })
+        let is_allowed = lua.create_function(|lua, words: Variadic<Value>| {
+            let words: Vec<Vec<u8>> = words.iter().map(word).collect();
+            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            Ok(denial(&lua.app_data_ref().expect("it was set"), &words).is_none())
+        })?;
+        let sha1 = lua.create_function(|_, text: Value| Ok(digest(&word(&text))))?;
+        Ok(Self { call: lua.load(RUNTIME).call((command, is_allowed, sha1))?, lua, compiled: HashMap::new() })
     }
+}
+
+fn denial(store: &Store, words: &[&[u8]]) -> Option<Answer> {
+    store.user.as_ref()?.denial(words)
 }
 
 fn word(argument: &Value) -> Vec<u8> {
@@ -96,10 +117,12 @@ fn value(lua: &Lua, answer: Answer) -> mlua::Result<Value> {
 fn reply(result: Value) -> Answer {
     match result {
         Value::Nil | Value::Boolean(false) => Answer::Null,
+        Value::Boolean(true) => Answer::Integer(1),
         Value::Integer(number) => Answer::Integer(number),
         Value::String(text) => Answer::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Table(table) => match table.raw_get("err").expect("any value converts") {
-            Value::String(text) => Answer::Error(Bytes::copy_from_slice(&text.as_bytes())),
+        Value::Table(table) => match ["err", "ok"].map(|field| table.raw_get(field).expect("any value converts")) {
+            [Value::String(text), _] => Answer::Error(Bytes::copy_from_slice(&text.as_bytes())),
+            [_, Value::String(text)] => Answer::Status(Bytes::copy_from_slice(&text.as_bytes())),
             _ => Answer::Array(table.sequence_values().map(|it| reply(it.expect("any value converts"))).collect()),
         },
         other => panic!("a script returns {other:?}"),

@@ -81,6 +81,24 @@ pub(crate) fn decode(input: &[u8]) -> Option<(Command<'_>, usize)> {
     Some((Command::of(words), at))
 }
 
+/// Like [`decode`], also for an inline command. The names of the command and its subcommand get upper case.
+pub(crate) fn decode_any(input: &[u8]) -> Option<(Vec<Bytes>, usize)> {
+    let (command, length) = if input.starts_with(b"*") {
+        decode(input)?
+    } else {
+        let length = input.iter().position(|byte| *byte == b'\n')? + 1;
+        (Command::parse(str::from_utf8(&input[..length]).expect("ASCII")), length)
+    };
+
+    let names = if has_subcommands(command.words[0]) { 2 } else { 1 };
+    let own = |(index, word): (usize, &[u8])| if index < names { word.to_ascii_uppercase() } else { word.to_vec() };
+    Some((command.words.into_iter().enumerate().map(own).map(Bytes::from).collect(), length))
+}
+
+pub(crate) fn has_subcommands(name: &[u8]) -> bool {
+    ["acl", "client", "config", "script"].iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
+}
+
 /// Parses the RESP header of type `kind` that starts at offset `at`. Returns its number and the offset after it, or
 /// `None` if it is incomplete.
 fn header(input: &[u8], mut at: usize, kind: u8) -> Option<(usize, usize)> {

@@ -1,20 +1,26 @@
 //! The keys of a simulated server, and the Redis commands that the proxy and its scripts use on them.
 //!
-//! [`scripts`](super::scripts) compares it with real servers. A key expires when the clock reaches its expiry, which is
+//! `scripts` compares it with real servers. A key expires when the clock reaches its expiry, which is
 //! up to a millisecond early.
 
-use std::collections::BTreeMap;
+mod applications;
+
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use redlock_locks::protocol::{Answer, glob, key_slot};
 
-use super::resp::{count, digits, error, number, ok};
+use super::resp::{count, digits, error, has_subcommands, number, ok};
+use super::users::User;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Value {
     Text(Bytes),
     /// A sorted set: the scores and the members, in ascending order.
     Set(Vec<(i64, Bytes)>),
+    /// The fields and their values, in the order of their creation.
+    Hash(Vec<(Bytes, Bytes)>),
+    List(VecDeque<Bytes>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +31,17 @@ pub(crate) struct Entry {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Store {
+    /// Those of the selected database. Between commands, that is database 0.
     entries: BTreeMap<Bytes, Entry>,
+    selected: u32,
+    other_databases: BTreeMap<u32, BTreeMap<Bytes, Entry>>,
+    /// Whose command or script runs, if the server has users.
+    pub(crate) user: Option<User>,
+    /// How often each command has run, if the server counts that.
+    pub(crate) calls: Option<BTreeMap<String, u64>>,
+    /// The channels and messages that have yet to be delivered.
+    pub(crate) published: Vec<(Bytes, Bytes)>,
+    has_pushed: bool,
     /// The server's clock, in microseconds. It stands still during a command or a script.
     pub(crate) micros: u64,
     /// The keys that may have changed since this list was last emptied.
@@ -64,15 +80,40 @@ impl Store {
     fn refusal_of(&mut self, name: &[u8], arguments: &[&[u8]]) -> Option<&'static str> {
         match name {
             b"del" | b"mget" if self.is_clustered && spans_slots(arguments) => Some(CROSSSLOT),
-            b"set" | b"zadd" if self.is_full => Some("OOM command not allowed when used memory > 'maxmemory'."),
-            b"set" | b"zadd" | b"del" | b"delex" | b"delifeq" | b"pexpire" | b"zrem" | b"zremrangebyscore"
-            | b"flushall" => {
+            _ if self.is_full && needs_memory(name) => Some("OOM command not allowed when used memory > 'maxmemory'."),
+            _ if needs_memory(name) || writes_in_place(name) => {
                 // A script that has begun to write may finish.
                 self.is_full = false;
                 self.refusal
             }
             _ => None,
         }
+    }
+
+    pub(crate) fn select(&mut self, database: u32) {
+        if database != self.selected {
+            let entries = self.other_databases.remove(&database).unwrap_or_default();
+            self.other_databases.insert(self.selected, std::mem::replace(&mut self.entries, entries));
+            self.selected = database;
+        }
+    }
+
+    /// Returns each database that has keys, and their number.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (u32, usize)> {
+        let others = self.other_databases.iter().map(|(database, entries)| (*database, entries.len()));
+        std::iter::once((self.selected, self.entries.len())).chain(others).filter(|(_, keys)| *keys > 0)
+    }
+
+    pub(crate) fn count_call(&mut self, words: &[&[u8]]) {
+        if let Some(calls) = &mut self.calls {
+            let name = words[..if has_subcommands(words[0]) { 2 } else { 1 }].join(&b'|').to_ascii_lowercase();
+            *calls.entry(name.escape_ascii().to_string()).or_default() += 1;
+        }
+    }
+
+    /// Returns whether a list has got an element since the last call.
+    pub(crate) fn take_pushed(&mut self) -> bool {
+        std::mem::take(&mut self.has_pushed)
     }
 
     /// Removes the expired keys, and returns the others.
@@ -83,6 +124,7 @@ impl Store {
     }
 
     pub(crate) fn replace(&mut self, other: Self) {
+        self.other_databases = other.other_databases;
         let previous = std::mem::replace(&mut self.entries, other.entries);
         self.changed.extend(previous.into_keys().chain(self.entries.keys().cloned()));
     }
@@ -170,7 +212,7 @@ impl Store {
                 self.changed.push(Bytes::copy_from_slice(key));
                 count(1)
             }
-            _ => unknown(name, arguments),
+            _ => self.run_for_application(name, arguments)?,
         })
     }
 
@@ -178,7 +220,7 @@ impl Store {
         match self.get(key).map(|entry| &entry.value) {
             None => Ok(None),
             Some(Value::Text(text)) => Ok(Some(text.clone())),
-            Some(Value::Set(_)) => Err(WrongType),
+            Some(_) => Err(WrongType),
         }
     }
 
@@ -190,14 +232,19 @@ impl Store {
 
     fn set(&mut self, key: &[u8], value: &[u8], options: &[&[u8]]) -> Reply {
         let find = |name: &[u8]| options.iter().position(|option| option.eq_ignore_ascii_case(name));
-        let ttl = find(b"px").map(|at| number::<i64>(options[at + 1]));
+        if find(b"nx").and(find(b"xx")).is_some() {
+            return Ok(error("ERR syntax error"));
+        }
+        let argument = |name: &[u8]| find(name).map(|at| number::<i64>(options[at + 1]));
+        let ttl = argument(b"px").or(argument(b"ex").map(|seconds| 1_000 * seconds));
         if ttl.is_some_and(|ttl| ttl <= 0) {
             return Ok(error("ERR invalid expire time in 'set' command"));
         }
         let previous = find(b"get").map(|_| self.text(key)).transpose()?;
         let may_write = find(if self.get(key).is_some() { b"nx" } else { b"xx" }).is_none();
         if may_write {
-            let deadline = find(b"pxat").map(|at| number::<i64>(options[at + 1]));
+            let deadline = argument(b"pxat").or(argument(b"exat").map(|seconds| 1_000 * seconds));
+            let deadline = deadline.or_else(|| find(b"keepttl").and_then(|_| self.get(key)?.expires_ms));
             let expires_ms = deadline.or(ttl.map(|ttl| self.now_ms() + ttl));
             self.put(key, Entry { value: Value::Text(Bytes::copy_from_slice(value)), expires_ms });
         }
@@ -220,6 +267,7 @@ impl Store {
             (b"zscore", [member]) => {
                 return Ok(members.iter().find(|it| it.1 == member).map_or(Answer::Null, |it| score(&it.0)));
             }
+            (b"zcard", []) => return Ok(count(size)),
             (b"zcount", [min, b"+inf"]) => return Ok(count(members.iter().filter(|it| it.0 >= number(min)).count())),
             (b"zrange", [first, last, options @ ..]) if matches!(options, [] | [b"withscores"]) => {
                 let size = i64::try_from(size).expect("few members");
@@ -253,6 +301,15 @@ impl Store {
         }
         Ok(reply)
     }
+}
+
+fn needs_memory(name: &[u8]) -> bool {
+    matches!(name, b"set" | b"zadd" | b"setnx" | b"incr" | b"incrby" | b"hset" | b"hincrby" | b"lpush" | b"rpush")
+}
+
+fn writes_in_place(name: &[u8]) -> bool {
+    let deletes = matches!(name, b"del" | b"delex" | b"delifeq" | b"unlink" | b"flushall");
+    deletes || matches!(name, b"pexpire" | b"expire" | b"persist" | b"zrem" | b"zremrangebyscore" | b"hdel" | b"lpop")
 }
 
 pub(crate) fn spans_slots(keys: &[&[u8]]) -> bool {

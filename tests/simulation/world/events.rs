@@ -2,10 +2,13 @@
 
 use super::network::Direction;
 use super::serving::Trap;
-use super::{Due, World, operator};
+use super::{Condition, Due, World, operator};
 use crate::canaries::Canary;
 use crate::history::note;
-use crate::hosts::{FIRST_PROXY, Host, Hosts, MASTERS, MEMBERS, PROXIES, SENTINELS, SERVERS, twin};
+use crate::hosts::{
+    FIRST_OTHER, FIRST_PROXY, Host, Hosts, MASTERS, MEMBERS, NONE, OTHER_SERVERS, PROXIES, SENTINELS, SERVERS, U, V,
+    twin,
+};
 use crate::oracles::Loss;
 use crate::schedule::{EVER, Event, How, Ms, Old};
 use crate::server::Eviction;
@@ -13,25 +16,31 @@ use crate::server::resp::Command;
 
 impl World {
     pub(crate) fn apply(&mut self, event: Event) {
-        if !matches!(event, Event::Run(_) | Event::RunCrowd(_) | Event::Before(..) | Event::Alone(..)) {
+        let starts_clients = matches!(event, Event::Run(_) | Event::RunCrowd(_) | Event::RunWorker(_));
+        if !starts_clients && !matches!(event, Event::Before(..) | Event::Alone(..)) {
             note(None, || format!("* {event}"));
             self.truth.disturbed_at = self.now;
+            self.note_trouble(&event);
         }
         let now = self.now;
         match event {
             Event::Run(client) => return client.start(self),
             Event::RunCrowd(crowd) => return crowd.start(self),
+            Event::RunWorker(worker) => return worker.start(self),
             Event::RunPrograms(programs) => programs.start(self),
             Event::Stop(hosts, how, down) => self.running(hosts).iter().for_each(|host| self.stop(host, how, down)),
             Event::Start(hosts) => self.locate(hosts).iter().for_each(|host| self.start(host)),
-            Event::Freeze(proxies, lasts) => self.freeze(proxies, now + lasts),
-            Event::Pause(proxies, lasts) => {
-                self.processes
-                    .iter()
-                    .filter(|it| proxies.has(it.host) && it.is_serving())
-                    .for_each(|it| it.machine.stop_clock());
-                self.freeze(proxies, now + lasts);
+            Event::Freeze(hosts, lasts) => {
+                self.impose(self.running(hosts & OTHER_SERVERS), |it| it.frozen_until = now + lasts);
+                self.freeze(hosts, now + lasts);
             }
+            Event::Reconfigure(proxies, front) => {
+                proxies.iter().for_each(|host| self.setup.proxies[host - FIRST_PROXY].front = Some(front));
+            }
+            Event::FillClients(servers, lasts) => {
+                self.impose(self.locate(servers), |it| it.clients_full_until = now + lasts);
+            }
+            Event::Pause(proxies, lasts) => self.pause(proxies, now + lasts),
             // `play` does it.
             Event::Alone(..) => return,
             Event::Cut(ones, others, lasts) => self.cut(ones, others, now + lasts),
@@ -55,17 +64,16 @@ impl World {
             Event::Call(servers, line) => {
                 self.running(servers).iter().for_each(|host| drop(self.call(host, &Command::parse(line))));
             }
-            Event::FillDisk(servers, lasts) => {
-                self.locate(servers).iter().for_each(|host| self.conditions[host].disk_full_until = now + lasts);
-            }
+            Event::FillDisk(servers, lasts) => self.impose(self.locate(servers), |it| it.disk_full_until = now + lasts),
             Event::FillMemory(servers, lasts) => {
                 self.running(servers).iter().for_each(|host| self.fill(host, now + lasts));
             }
             Event::RefuseWrites(servers, lasts) => {
-                self.locate(servers).iter().for_each(|host| self.conditions[host].refuses_writes_until = now + lasts);
+                self.impose(self.locate(servers), |it| it.refuses_writes_until = now + lasts);
             }
             Event::Step(servers, by) => self.step(self.locate(servers), by),
             Event::Throttle(rate) => self.service_time = 1_000_000 / rate,
+            Event::Failover(U, old) => self.fail_over_upstream(old),
             Event::Failover(members, old) => self.locate(members).iter().for_each(|master| self.fail_over(master, old)),
             Event::RaiseMaxTtl(by) => operator::raise_max_ttl(self, by),
             Event::LowerMaxTtl(proxies, to) => operator::lower_max_ttl(self, proxies, to),
@@ -79,9 +87,23 @@ impl World {
         self.watch();
     }
 
+    fn impose(&mut self, servers: Hosts, change: impl Fn(&mut Condition)) {
+        servers.iter().for_each(|host| change(&mut self.conditions[host]));
+    }
+
+    fn pause(&mut self, proxies: Hosts, until: Ms) {
+        for process in self.processes.iter().filter(|it| proxies.has(it.host) && it.is_serving()) {
+            process.machine.stop_clock();
+        }
+        self.freeze(proxies, until);
+    }
+
     /// Translates masters and standbys to the servers that have those roles now.
     fn locate(&self, hosts: Hosts) -> Hosts {
-        let is_swapped = |host: Host| SERVERS.has(host) && self.masters[host % MEMBERS] >= MEMBERS;
+        let is_swapped = |host: Host| {
+            let is_upstream_swapped = Self::is_first_upstream(host) && self.upstream != FIRST_OTHER;
+            is_upstream_swapped || SERVERS.has(host) && self.masters[host % MEMBERS] >= MEMBERS
+        };
         hosts.iter().map(|host| if is_swapped(host) { twin(host) } else { host }).collect()
     }
 
@@ -90,7 +112,7 @@ impl World {
     }
 
     pub(super) fn start(&mut self, host: Host) {
-        if self.up.has(host) || host >= FIRST_PROXY + self.setup.proxies.len() {
+        if self.up.has(host) || PROXIES.has(host) && host >= FIRST_PROXY + self.setup.proxies.len() {
             return;
         }
         self.up = self.up | Hosts::one(host);
@@ -98,10 +120,12 @@ impl World {
             return self.start_proxy(host);
         }
         note(None, || format!("{:?} starts", Hosts::one(host)));
-        if SERVERS.has(host) {
+        if (SERVERS | OTHER_SERVERS).has(host) {
             let run =
                 if self.setup.canary == Some(Canary::RunIgnored) { host as u64 } else { self.random.bits() >> 32 };
             self.server(host).start(format!("{run:08x}"));
+        }
+        if SERVERS.has(host) {
             self.check_finality_on(host);
         }
     }
@@ -122,6 +146,9 @@ impl World {
             let is_complete = self.server(host).stop(how);
             self.note_loss(host, Loss::Restart { is_complete });
             self.mirror(host, None);
+        } else if OTHER_SERVERS.has(host) {
+            self.server(host).stop(how);
+            self.thaw_server(host);
         }
     }
 
@@ -138,7 +165,9 @@ impl World {
     }
 
     fn reset(&mut self, proxies: Hosts, servers: Hosts) {
-        self.network.between(proxies, servers).into_iter().for_each(|id| self.network.connections[id].reset());
+        for id in self.network.between(proxies, servers) {
+            self.network.connections[id].end(Direction::Requests).cut_off();
+        }
         self.network.disturb(proxies, servers, self.now + 1);
     }
 
@@ -197,7 +226,7 @@ impl World {
     }
 
     /// Ends all faults that keep a member from answering. A disk stays full if the server can work without it.
-    pub(super) fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         note(None, || "* all heals".to_owned());
         self.healed_at = self.now;
         self.verdict.counts.insert("notices", self.processes.iter().map(|it| it.counters.notices_sent.value()).sum());
@@ -208,6 +237,8 @@ impl World {
         for (condition, server) in self.conditions.iter_mut().zip(&self.servers) {
             condition.memory_full_until = 0;
             condition.refuses_writes_until = 0;
+            condition.clients_full_until = 0;
+            condition.frozen_until = 0;
             if server.config.saves_periodically || server.file.saves_periodically {
                 condition.disk_full_until = 0;
             }
@@ -218,7 +249,8 @@ impl World {
         let outdated: Hosts = outdated.map(|process| process.host).collect();
         self.note_lost_notices(replaced);
         (replaced | outdated).iter().for_each(|host| self.stop(host, How::Clean, EVER));
-        self.locate(MASTERS | self.monitored().standbys() | SENTINELS | PROXIES)
+        let upstreams = if self.setup.upstream_disk.is_some() { U | V } else { NONE };
+        self.locate(MASTERS | self.monitored().standbys() | SENTINELS | PROXIES | upstreams)
             .iter()
             .for_each(|host| self.start(host));
     }

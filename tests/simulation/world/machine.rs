@@ -3,9 +3,11 @@
 //! Its state is kept apart from the world's, because the engine reads the clock while an oracle has the world. Timers
 //! follow the world's time, so those that fall due in a freeze fire at its end, even if the clock stood still.
 
+use std::cell::Cell;
+use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::task::{Poll, Waker};
 
 use futures_util::future::BoxFuture;
@@ -14,10 +16,13 @@ use redlock_locks::lock::Moment;
 use tokio::time::Instant;
 
 use super::millis;
+use crate::hosts::{Host, Hosts};
 use crate::schedule::Ms;
 
-#[derive(Debug)]
 pub(crate) struct Machine {
+    pub(crate) host: Host,
+    /// Gets the lines that its tasks log.
+    pub(crate) log: OnceLock<Box<dyn Fn(String) + Send + Sync>>,
     origin: Instant,
     /// The clock's reading when the world began, in microseconds.
     offset: u64,
@@ -29,6 +34,7 @@ pub(crate) struct Machine {
 #[derive(Debug, Default)]
 struct State {
     is_frozen: bool,
+    is_dead: bool,
     clock_stopped_at: Option<Ms>,
     /// For how long the clock has stood still before that.
     lost: Ms,
@@ -36,14 +42,28 @@ struct State {
     runnable: Vec<Waker>,
 }
 
+thread_local! {
+    static CURRENT: Cell<Option<&'static Machine>> = const { Cell::new(None) };
+}
+
 impl Machine {
+    /// Returns the machine of the task that is being polled.
+    pub(crate) fn current() -> Option<&'static Self> {
+        CURRENT.get()
+    }
+
     /// Leaks the machine, since a [`clock::Clock`] is `Copy`.
-    pub(super) fn new(origin: Instant, offset: u64, rate: u64) -> &'static Self {
-        Box::leak(Box::new(Self { origin, offset, rate, state: Mutex::default() }))
+    pub(super) fn new(host: Host, origin: Instant, offset: u64, rate: u64) -> &'static Self {
+        Box::leak(Box::new(Self { host, log: OnceLock::new(), origin, offset, rate, state: Mutex::default() }))
     }
 
     pub(super) fn freeze(&self) {
         self.state().is_frozen = true;
+    }
+
+    /// Its tasks never run again, and neither do their destructors while the world lasts.
+    pub(super) fn kill(&self) {
+        self.state().is_dead = true;
     }
 
     pub(super) fn stop_clock(&self) {
@@ -51,9 +71,13 @@ impl Machine {
     }
 
     pub(super) fn thaw(&self) {
-        let thawed = State { lost: self.lost(), ..State::default() };
+        let thawed = State { lost: self.lost(), is_dead: self.is_dead(), ..State::default() };
         let frozen = std::mem::replace(&mut *self.state(), thawed);
         frozen.runnable.into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn is_dead(&self) -> bool {
+        self.state().is_dead
     }
 
     pub(crate) fn is_clock_stopped(&self) -> bool {
@@ -75,11 +99,17 @@ impl Machine {
         (time * (self.rate - 1_000)).div_ceil(1_000)
     }
 
-    pub(super) async fn run<T>(&self, task: impl Future<Output = T>) -> T {
+    pub(super) async fn run<T>(&'static self, task: impl Future<Output = T>) -> T {
         let mut task = pin!(task);
         poll_fn(|context| {
+            if self.is_dead() {
+                return Poll::Pending;
+            }
             if !self.state().is_frozen {
-                return task.as_mut().poll(context);
+                let outer = CURRENT.replace(Some(self));
+                let result = task.as_mut().poll(context);
+                CURRENT.set(outer);
+                return result;
             }
             self.state().runnable.push(context.waker().clone());
             Poll::Pending
@@ -93,6 +123,12 @@ impl Machine {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("one thread")
+    }
+}
+
+impl fmt::Debug for Machine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Hosts::one(self.host).fmt(f)
     }
 }
 

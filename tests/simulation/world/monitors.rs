@@ -19,7 +19,7 @@ use crate::server::resp::{Command, bulk, count, error, number, ok};
 /// `down-after-milliseconds` and `cluster-node-timeout`.
 const DOWN_AFTER: Ms = 1_500;
 const ELECTION: Ms = 500;
-const REPLICATION_LAG: Ms = 1_000;
+pub(super) const REPLICATION_LAG: Ms = 1_000;
 
 /// The hash slot of each member. Each is on a shard of its own.
 pub(super) static SLOTS: LazyLock<[u16; MEMBERS]> =
@@ -137,7 +137,7 @@ impl World {
     }
 
     /// Each key keeps its remaining time, so that a difference of the clocks does not prolong locks for that long.
-    fn replicate(&mut self, replica: Host) {
+    pub(super) fn replicate(&mut self, replica: Host) {
         let is_following = self.servers[replica].master.is_some() && self.reaches(replica, twin(replica));
         let master = self.server(twin(replica));
         master.statistics.full_syncs += u64::from(is_following && !master.has_replica);

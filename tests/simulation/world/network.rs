@@ -1,33 +1,29 @@
-//! TCP and name resolution between the proxies and the other hosts.
-//!
-//! All proxies share one runtime, so a socket cannot tell whose it is. Instead every server listens on all ports, and
-//! each proxy process uses a port of its own.
+//! The paths between the hosts, and the packets of their TCP connections.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::task::{Context, Poll, Waker};
+use std::net::{Ipv4Addr, SocketAddr};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::future::BoxFuture;
-use redlock_locks::net::simulated;
+use bytes::{Bytes, BytesMut};
 use support::Random;
-use tokio::io::Interest;
 
-use super::{Due, World, sleep, try_with, with};
+use super::ports::Ports;
+use super::sessions::Session;
+use super::sockets::End;
+use super::{Due, World};
 use crate::canaries::Canary;
-use crate::hosts::{FIRST_PROXY, HOSTS, Host, Hosts, MEMBER_NAMES, twin};
+use crate::hosts::{APPLICATIONS, FIRST_OTHER, FIRST_PROXY, HOSTS, Host, Hosts, NONE, twin};
 use crate::schedule::{Ms, Setup};
 
 /// The port of the first process.
 pub(super) const FIRST_PORT: u16 = 7_000;
-const RETRANSMISSION: Ms = 200;
+pub(super) const RETRANSMISSION: Ms = 200;
 
 pub(crate) struct Network {
     paths: Vec<Path>,
     pub(crate) connections: Vec<Connection>,
     /// The connections that either side still has.
     pub(super) open: Vec<usize>,
+    pub(super) ports: Ports,
     pub(crate) name_server_down_until: Ms,
     pub(crate) notices_denied_until: [Ms; HOSTS],
 }
@@ -53,7 +49,9 @@ pub(super) enum Direction {
 
 #[derive(Default)]
 pub(crate) struct Connection {
+    /// The proxy process that has opened it, if it leads to a member or a sentinel.
     pub(crate) process: usize,
+    /// The host that has opened it.
     pub(crate) proxy: Host,
     pub(crate) server: Host,
     pub(crate) address: Option<SocketAddr>,
@@ -68,18 +66,54 @@ pub(crate) struct Connection {
     pub(super) busy_until: Ms,
     /// When the server drops it.
     pub(super) served_until: Ms,
+    pub(super) session: Session,
+    /// Whether a task has accepted it, such as a proxy's. Otherwise a simulated server has.
+    pub(super) has_two_sockets: bool,
     pipes: [Pipe; 2],
-    readable: BytesMut,
-    /// Whether the proxy has closed it, or can see that it has ended.
-    has_ended: bool,
-    waker: Option<Waker>,
+    /// By the direction in which each sends.
+    ends: [End; 2],
 }
 
 #[derive(Default)]
 struct Pipe {
-    /// The time of arrival, and the data. `None` ends the stream.
-    packets: VecDeque<(Ms, Option<Bytes>)>,
+    /// Each with its time of arrival.
+    packets: VecDeque<(Ms, Packet)>,
+    /// The size of their data.
+    bytes: usize,
     held_until: Ms,
+}
+
+pub(super) enum Packet {
+    Data(Bytes),
+    Fin,
+    Reset,
+}
+
+impl Packet {
+    fn len(&self) -> usize {
+        if let Self::Data(data) = self { data.len() } else { 0 }
+    }
+}
+
+impl Pipe {
+    fn pop(&mut self) -> Packet {
+        let (_, packet) = self.packets.pop_front().expect("a packet is due");
+        self.bytes -= packet.len();
+        packet
+    }
+
+    fn put_back(&mut self, at: Ms, packet: Packet) {
+        self.bytes += packet.len();
+        self.packets.push_front((at, packet));
+    }
+}
+
+impl Direction {
+    pub(super) const BOTH: [Self; 2] = [Self::Requests, Self::Replies];
+
+    pub(super) fn reverse(self) -> Self {
+        if self == Self::Requests { Self::Replies } else { Self::Requests }
+    }
 }
 
 /// Returns a host's own address.
@@ -98,13 +132,19 @@ impl Network {
         let hosts = FIRST_PROXY + setup.proxies.len().max(12);
         let (shortest, longest) = setup.round_trip;
         let path = |index: usize| {
-            let exists = index / HOSTS < hosts && index % HOSTS < hosts;
-            Path { round_trip: if exists { random.between(shortest, longest) } else { 0 }, ..Path::default() }
+            let round_trip = match (index / HOSTS).max(index % HOSTS) {
+                APPLICATIONS => 1,
+                FIRST_OTHER.. => (shortest / 2).max(1),
+                host if host < hosts => random.between(shortest, longest),
+                _ => 0,
+            };
+            Path { round_trip, ..Path::default() }
         };
         Self {
             paths: (0..HOSTS * HOSTS).map(path).collect(),
             connections: Vec::new(),
             open: Vec::new(),
+            ports: Ports::default(),
             name_server_down_until: 0,
             notices_denied_until: [0; HOSTS],
         }
@@ -142,14 +182,14 @@ impl Connection {
         Self { server, ..Self::default() }
     }
 
-    pub(super) fn wake(&mut self) {
-        self.waker.take().into_iter().for_each(Waker::wake);
+    /// Returns the end that sends in `direction`.
+    pub(super) fn end(&mut self, direction: Direction) -> &mut End {
+        &mut self.ends[direction as usize]
     }
 
-    /// Ends it on the proxy's side only.
-    pub(super) fn reset(&mut self) {
-        self.has_ended = true;
-        self.wake();
+    /// Returns how much of what was sent in `direction` has yet to be read.
+    pub(super) fn backlog(&self, direction: Direction) -> usize {
+        self.pipes[direction as usize].bytes + self.ends[direction.reverse() as usize].unread.len()
     }
 
     pub(super) fn port(&self) -> u16 {
@@ -169,13 +209,14 @@ impl World {
     }
 
     /// Sends a packet that leaves at `at`.
-    pub(super) fn send(&mut self, id: usize, direction: Direction, at: Ms, data: Option<Bytes>) {
+    pub(super) fn send(&mut self, id: usize, direction: Direction, at: Ms, packet: Packet) {
         let Connection { proxy, server, .. } = self.network.connections[id];
         let one_way = u64::midpoint(self.round_trip(proxy, server), u64::from(direction == Direction::Requests));
         let arrives = at + one_way + self.random.between(0, self.setup.jitter);
-        let packets = &mut self.network.connections[id].pipes[direction as usize].packets;
-        packets.push_back((arrives, data));
-        if packets.len() == 1 {
+        let pipe = &mut self.network.connections[id].pipes[direction as usize];
+        pipe.bytes += packet.len();
+        pipe.packets.push_back((arrives, packet));
+        if pipe.packets.len() == 1 {
             self.plan(arrives, Due::Delivery(id, direction));
         }
     }
@@ -183,49 +224,57 @@ impl World {
     /// Takes back what the server has not run yet, and delivers it again at `until`.
     pub(super) fn hold_input(&mut self, id: usize, input: Bytes, until: Ms) {
         self.network.hold(id, Direction::Requests, until);
-        self.network.connections[id].pipes[Direction::Requests as usize].packets.push_front((self.now, Some(input)));
+        self.network.connections[id].pipes[Direction::Requests as usize].put_back(self.now, Packet::Data(input));
     }
 
     pub(super) fn deliver(&mut self, id: usize, direction: Direction) {
         loop {
-            let Connection { proxy, server, served_until, .. } = self.network.connections[id];
-            let cut_until = self.network.path(proxy, server).cut_until;
-            let connection = &mut self.network.connections[id];
-            let pipe = &mut connection.pipes[direction as usize];
-            let Some(at) = pipe.packets.front().map(|(at, _)| cut_until.max(pipe.held_until).max(*at)) else { return };
+            let Connection { proxy, server, has_two_sockets, .. } = self.network.connections[id];
+            let is_for_server = direction == Direction::Requests && !has_two_sockets;
+            let frozen_until = if is_for_server { self.conditions[server].frozen_until } else { 0 };
+            let stopped_until = self.network.path(proxy, server).cut_until.max(frozen_until);
+
+            let pipe = &mut self.network.connections[id].pipes[direction as usize];
+            let Some(at) = pipe.packets.front().map(|(at, _)| stopped_until.max(pipe.held_until).max(*at)) else {
+                return;
+            };
             if at > self.now {
                 return self.plan(at, Due::Delivery(id, direction));
             }
-            match (pipe.packets.pop_front().and_then(|(_, data)| data), direction) {
-                (Some(data), Direction::Requests) if self.now < served_until => self.serve(id, &data),
-                (_, Direction::Requests) if self.up.has(server) => self.close(id, self.now),
-                (data @ Some(_), Direction::Requests) if !connection.has_ended => {
-                    pipe.packets.push_front((self.now + RETRANSMISSION, data));
-                }
-                (Some(data), Direction::Replies) if !connection.has_ended => {
-                    connection.readable.extend_from_slice(&data);
-                    connection.wake();
-                }
-                (None, Direction::Replies) => {
-                    connection.reset();
-                    self.network.open.retain(|open| *open != id);
-                }
-                _ => {}
+
+            let packet = pipe.pop();
+            if is_for_server {
+                self.deliver_to_server(id, packet);
+            } else {
+                self.deliver_to_socket(id, direction.reverse(), packet);
             }
+        }
+    }
+
+    fn deliver_to_server(&mut self, id: usize, packet: Packet) {
+        let connection = &mut self.network.connections[id];
+        match packet {
+            Packet::Data(data) if self.now < connection.served_until => self.serve(id, &data),
+            _ if self.up.has(connection.server) => self.close(id, self.now),
+            Packet::Data(_) if connection.end(Direction::Requests).is_open() => {
+                connection.pipes[Direction::Requests as usize].put_back(self.now + RETRANSMISSION, packet);
+            }
+            _ => {}
+        }
+    }
+
+    /// Delivers what has waited for a server that no longer is frozen.
+    pub(super) fn thaw_server(&mut self, host: Host) {
+        self.conditions[host].frozen_until = 0;
+        for id in self.network.between(!NONE, Hosts::one(host)) {
+            self.plan(self.now, Due::Delivery(id, Direction::Requests));
         }
     }
 
     /// The server closes a connection at `at`.
     pub(super) fn close(&mut self, id: usize, at: Ms) {
         self.network.connections[id].served_until = self.network.connections[id].served_until.min(at);
-        self.send(id, Direction::Replies, at, None);
-    }
-
-    /// The proxy closes a connection.
-    pub(super) fn hang_up(&mut self, id: usize) {
-        if !std::mem::replace(&mut self.network.connections[id].has_ended, true) {
-            self.send(id, Direction::Requests, self.now, None);
-        }
+        self.send(id, Direction::Replies, at, Packet::Fin);
     }
 
     pub(super) fn heal_network(&mut self) {
@@ -236,8 +285,8 @@ impl World {
         self.network.name_server_down_until = self.network.name_server_down_until.min(self.now);
         self.network.notices_denied_until = self.network.notices_denied_until.map(|until| until.min(self.now));
         for id in self.network.open.clone() {
-            self.network.connections[id].wake();
-            for direction in [Direction::Requests, Direction::Replies] {
+            for direction in Direction::BOTH {
+                self.network.connections[id].end(direction).wake();
                 self.network.connections[id].pipes[direction as usize].held_until = 0;
                 self.plan(self.now, Due::Delivery(id, direction));
             }
@@ -252,122 +301,9 @@ impl World {
     }
 
     /// Returns the server to which a member's address or name leads this proxy.
-    fn route(&self, proxy: Host, member: usize) -> Host {
+    pub(super) fn route(&self, proxy: Host, member: usize) -> Host {
         let is_twice = self.setup.canary == Some(Canary::OneServerVotesTwice) && member == 1;
         let master = self.masters[if is_twice { 0 } else { member }];
         if self.now < self.network.path(proxy, master).misrouted_until { twin(master) } else { master }
-    }
-}
-
-pub(super) fn install() {
-    simulated::install(&Sockets);
-}
-
-struct Sockets;
-
-impl simulated::Network for Sockets {
-    fn resolve(&self, host: &str, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        let member = MEMBER_NAMES.iter().position(|name| *name == host).expect("a member's name");
-        Box::pin(async move {
-            sleep(1).await;
-            with(|world| {
-                let proxy = world.processes[usize::from(port - FIRST_PORT)].host;
-                let is_kept = world.setup.canary == Some(Canary::LocationKept) && proxy == FIRST_PROXY;
-                let server = if is_kept { member } else { world.route(proxy, member) };
-                let is_up = world.now >= world.network.name_server_down_until;
-                is_up.then(|| vec![(ip(server), port).into()]).ok_or_else(|| io::Error::other("no name server"))
-            })
-        })
-    }
-
-    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn simulated::Stream>>> {
-        let (IpAddr::V4(ip), process) = (address.ip(), usize::from(address.port() - FIRST_PORT)) else {
-            panic!("IPv6")
-        };
-        let [_, _, subnet, number] = ip.octets().map(usize::from);
-        let proxy = with(|world| world.processes[process].host);
-        let server = if subnet == 0 { number } else { with(|world| world.route(proxy, number)) };
-        Box::pin(async move {
-            sleep(with(|world| world.round_trip(proxy, server))).await;
-            while with(|world| world.now < world.network.path(proxy, server).cut_until) {
-                sleep(RETRANSMISSION).await;
-            }
-            with(|world| {
-                if !world.up.has(server) || !world.processes[process].is_running() {
-                    return Err(ErrorKind::ConnectionRefused.into());
-                }
-                let id = world.open(Connection { process, proxy, address: Some(address), ..Connection::to(server) });
-                Ok(Box::new(Stream { id, address }) as _)
-            })
-        })
-    }
-}
-
-#[derive(Debug)]
-struct Stream {
-    id: usize,
-    address: SocketAddr,
-}
-
-impl Stream {
-    fn writable_at(&self, world: &World) -> Ms {
-        let connection = &world.network.connections[self.id];
-        world.network.path(connection.proxy, connection.server).clogged_until
-    }
-}
-
-impl simulated::Stream for Stream {
-    fn poll_ready(&self, context: &mut Context<'_>, interest: Interest) -> Poll<()> {
-        with(|world| {
-            let writable_at = interest.is_writable().then(|| self.writable_at(world));
-            let connection = &mut world.network.connections[self.id];
-            let is_readable = interest.is_readable() && !connection.readable.is_empty();
-            if connection.has_ended || is_readable || writable_at.is_some_and(|at| at <= world.now) {
-                return Poll::Ready(());
-            }
-            connection.waker = Some(context.waker().clone());
-            if let Some(at) = writable_at {
-                world.plan(at, Due::Writable(self.id));
-            }
-            Poll::Pending
-        })
-    }
-
-    fn try_read(&self, buffer: &mut dyn BufMut) -> io::Result<usize> {
-        with(|world| {
-            let Connection { readable, has_ended, .. } = &mut world.network.connections[self.id];
-            let length = readable.len().min(buffer.remaining_mut());
-            buffer.put_slice(&readable[..length]);
-            readable.advance(length);
-            if length > 0 || *has_ended { Ok(length) } else { Err(ErrorKind::WouldBlock.into()) }
-        })
-    }
-
-    fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        with(|world| {
-            if world.network.connections[self.id].has_ended {
-                return Err(ErrorKind::BrokenPipe.into());
-            }
-            if world.now < self.writable_at(world) {
-                return Err(ErrorKind::WouldBlock.into());
-            }
-            // Other connections' commands may run between the parts of a short write.
-            let is_short = world.setup.jitter > 0 && world.random.percent(10);
-            let length = bytes.len() - if is_short { world.random.below(bytes.len()) } else { 0 };
-            world.send(self.id, Direction::Requests, world.now, Some(Bytes::copy_from_slice(&bytes[..length])));
-            Ok(length)
-        })
-    }
-
-    fn peer_address(&self) -> SocketAddr {
-        self.address
-    }
-}
-
-impl Drop for Stream {
-    fn drop(&mut self) {
-        if !std::thread::panicking() {
-            try_with(|world| world.hang_up(self.id));
-        }
     }
 }

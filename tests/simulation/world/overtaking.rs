@@ -4,7 +4,6 @@ use bytes::BytesMut;
 
 use super::World;
 use crate::canaries::Canary;
-use crate::server::Server;
 use crate::server::resp::{self, Command};
 
 /// The share of string commands that are overtaken without being held up, in a world with jitter.
@@ -12,7 +11,7 @@ const OVERTAKEN_PERCENT: u64 = 10;
 
 impl World {
     pub(super) fn is_parallel(&self, id: usize) -> bool {
-        self.servers.get(self.network.connections[id].server).is_some_and(Server::is_dragonfly)
+        self.servers[self.network.connections[id].server].is_dragonfly()
     }
 
     /// Decides whether the commands behind `command` run first. They always do if it `is_held_up`.

@@ -1,4 +1,4 @@
-//! Starts and stops proxies: the lock engine, wired up as the program does it.
+//! Starts and stops proxies: a whole one, or only its lock engine, wired up as the program does it.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -16,6 +16,7 @@ use redlock_locks::primary::MaxTtl;
 use redlock_locks::set::{NoticeListeners, Primaries};
 use redlock_locks::settings::{EvictionCheck, NewSet, PrimariesConfig, PrimaryAddress, Quarantine, Refill};
 use support::Random;
+use support::simulated::{Program, Signal};
 use tokio::sync::{Notify, SetOnce};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -23,6 +24,8 @@ use tokio::time::timeout;
 use super::machine::Machine;
 use super::monitors::SLOTS;
 use super::network::{FIRST_PORT, floating_ip, ip};
+use super::upstreams::Front;
+use super::whole_proxy::WholeProxy;
 use super::{Due, World, sleep, with};
 use crate::canaries::{self, Canary};
 use crate::history::note;
@@ -66,6 +69,8 @@ pub(crate) struct Settings {
     pub(crate) release_on_close: bool,
     pub(crate) max_lifetime: Option<Ms>,
     pub(crate) client_silence: Option<Ms>,
+    /// If `Some`, the whole proxy runs, and the settings above must have their defaults.
+    pub(crate) front: Option<Front>,
 }
 
 impl Default for Settings {
@@ -94,6 +99,7 @@ impl Default for Settings {
             release_on_close: false,
             max_lifetime: None,
             client_silence: None,
+            front: None,
         }
     }
 }
@@ -114,9 +120,11 @@ pub(crate) struct Process {
     frozen_until: Ms,
     /// Wakes its clients when a failure begins.
     failed: Arc<Notify>,
-    /// Whether it has opened its port.
+    /// Whether an engine that runs alone would have opened its port.
     is_ready: bool,
-    engine: Option<(Proxy, Arc<Primaries>, JoinSet<()>)>,
+    pub(super) port: u16,
+    whole: Option<WholeProxy>,
+    pub(super) engine: Option<(Proxy, Arc<Primaries>, JoinSet<()>)>,
 }
 
 /// A client's connection to a process.
@@ -135,6 +143,25 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
+    pub(super) fn new(
+        process: usize,
+        machine: &'static Machine,
+        primaries: &Primaries,
+        adopted: Arc<AdoptedLocks>,
+    ) -> Self {
+        let coordinator = Arc::clone(adopted.coordinator());
+        Self {
+            process,
+            for_newcomers: Arc::clone(&coordinator),
+            coordinator,
+            adopted,
+            max_ttl: primaries.max_ttl_limit(),
+            machine,
+            lost: 0,
+            ended: Arc::default(),
+        }
+    }
+
     /// Returns `None` if the process ends before `command` does.
     pub(crate) async fn run<T>(&self, command: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -267,10 +294,36 @@ impl World {
         let (process, settings) = (self.processes.len(), self.setup.proxies[host - FIRST_PROXY]);
         let port = FIRST_PORT + u16::try_from(process).expect("few restarts");
         note(None, || format!("{:?} starts, and uses port {port}", Hosts::one(host)));
-        let machine = self.new_machine(port);
-        let (config, clock, counters) = (self.config(settings, port), Clock::Simulated(machine), Arc::default());
-        let entropy: Arc<dyn Entropy> = Arc::new(Seeded(Random::stream(self.setup.seed, port.into()).into()));
-        let primaries = Arc::new(Primaries::connect_with(&config, clock, &entropy, &counters));
+        let machine = self.new_machine(host, port);
+        let whole = settings.front.map(|front| self.start_whole_proxy(front, machine, port));
+        let runs_alone = whole.is_none();
+        self.processes.push(Process {
+            host,
+            settings,
+            configured: self.configured,
+            started: self.now,
+            stopped: None,
+            counters: Arc::default(),
+            sight: Sight::default(),
+            machine,
+            failures: Vec::new(),
+            frozen_until: 0,
+            failed: Arc::default(),
+            is_ready: false,
+            port,
+            whole,
+            engine: None,
+        });
+        if runs_alone {
+            self.start_engine(process);
+        }
+    }
+
+    fn start_engine(&mut self, process: usize) {
+        let Process { settings, port, machine, ref counters, .. } = self.processes[process];
+        let (config, clock, counters) = (self.config(settings, port), Clock::Simulated(machine), Arc::clone(counters));
+        let entropy = self.entropy(port.into());
+        let primaries = Arc::new(Primaries::connect(&config, clock, &entropy, &counters));
         let attempts = if self.setup.canary == Some(Canary::TwoAttempts) { 2 } else { settings.attempts };
         let new_coordinator = || {
             let (nodes, rules) = (
@@ -306,38 +359,26 @@ impl World {
             // The subscriptions last as long as this task.
             std::future::pending::<()>().await;
         }));
-        let proxy = Proxy {
-            process,
-            coordinator,
-            adopted,
-            for_newcomers,
-            max_ttl: primaries.max_ttl_limit(),
-            machine,
-            lost: 0,
-            ended: Arc::default(),
-        };
-        self.processes.push(Process {
-            host,
-            settings,
-            configured: self.configured,
-            started: self.now,
-            stopped: None,
-            counters,
-            sight: Sight::default(),
-            machine,
-            failures: Vec::new(),
-            frozen_until: 0,
-            failed: Arc::default(),
-            is_ready: false,
-            engine: Some((proxy, primaries, tasks)),
-        });
+        let proxy = Proxy { for_newcomers, ..Proxy::new(process, machine, &primaries, adopted) };
+        self.processes[process].engine = Some((proxy, primaries, tasks));
+    }
+
+    pub(super) fn entropy(&self, stream: u64) -> Arc<dyn Entropy> {
+        Arc::new(Seeded(Random::stream(self.setup.seed, stream).into()))
     }
 
     /// Its clock is within the allowed drift of the clients' and of all servers'.
-    fn new_machine(&self, port: u16) -> &'static Machine {
+    pub(super) fn new_machine(&self, host: Host, port: u16) -> &'static Machine {
         let mut random = Random::stream(self.setup.seed, u64::from(port) << 16);
         let offset = random.between(0, self.setup.clock_offset) * 1_000;
-        Machine::new(self.origin, offset, random.between(1_000, self.setup.clock_rate.0.max(1_000)))
+        Machine::new(host, self.origin, offset, random.between(1_000, self.setup.clock_rate.0.max(1_000)))
+    }
+
+    /// Notices the whole proxies that have begun to accept clients.
+    pub(super) fn note_open_ports(&mut self) {
+        for process in self.processes.iter_mut().filter(|it| it.whole.is_some() && !it.is_ready) {
+            process.is_ready = self.network.ports.is_accepting(process.address());
+        }
     }
 
     pub(super) fn freeze(&mut self, proxies: Hosts, until: Ms) {
@@ -377,6 +418,10 @@ impl World {
     pub(super) fn stop_proxy(&mut self, host: Host, how: How) {
         let process = self.processes.iter().rposition(|it| it.host == host).expect("it is up");
         self.processes[process].stopped = Some(self.now);
+        if let Some(whole) = self.processes[process].whole.as_ref().filter(|_| how == How::Clean) {
+            return whole.signal(Signal::TERM);
+        }
+
         let (How::Clean, Some((proxy, primaries, _))) = (how, &self.processes[process].engine) else {
             return self.kill(process);
         };
@@ -396,11 +441,11 @@ impl World {
 
     /// Closes the sockets first, so that the engine's destructors can send nothing.
     fn kill(&mut self, process: usize) {
-        for id in self.network.between(!NONE, !NONE) {
-            if self.network.connections[id].process == process {
-                self.hang_up(id);
-            }
+        let Process { machine, ref whole, .. } = self.processes[process];
+        if whole.is_some() {
+            machine.kill();
         }
+        self.close_sockets_of(machine);
         self.processes[process].end();
     }
 

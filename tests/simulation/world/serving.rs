@@ -3,10 +3,10 @@
 use bytes::{Bytes, BytesMut};
 use redlock_locks::protocol::Answer;
 
-use super::network::{Connection, Direction, FIRST_PORT};
+use super::network::{Connection, Direction, FIRST_PORT, Packet};
 use super::{Due, World};
 use crate::history::note;
-use crate::hosts::{Host, Hosts, MEMBERS, PROXIES, SENTINELS, SERVERS, twin};
+use crate::hosts::{Host, Hosts, MEMBERS, NONE, OTHER_SERVERS, SENTINELS, SERVERS, twin};
 use crate::oracles::Writer;
 use crate::schedule::{Discovery, Event, Ms};
 use crate::server::resp::{self, Command, bulk, count, error, number, ok};
@@ -21,6 +21,10 @@ pub(crate) struct Trap {
 
 impl World {
     pub(super) fn serve(&mut self, id: usize, data: &[u8]) {
+        if OTHER_SERVERS.has(self.network.connections[id].server) {
+            return self.serve_session(id, data);
+        }
+
         let (mut input, mut output) = (std::mem::take(&mut self.network.connections[id].input), BytesMut::new());
         input.extend_from_slice(data);
         while let Some((_, length)) = resp::decode(&input) {
@@ -42,8 +46,8 @@ impl World {
         // An empty buffer would keep the memory of its largest request.
         self.network.connections[id].input = BytesMut::from(&input[..]);
         if !output.is_empty() {
-            let done = self.conditions.get(self.network.connections[id].server).map_or(0, |it| it.idle_at / 1_000);
-            self.send(id, Direction::Replies, done.max(self.now), Some(output.freeze()));
+            let done = self.conditions[self.network.connections[id].server].idle_at / 1_000;
+            self.send(id, Direction::Replies, done.max(self.now), Packet::Data(output.freeze()));
         }
     }
 
@@ -116,6 +120,10 @@ impl World {
         self.servers[host].store.is_full = false;
         self.servers[host].lacks_replicas = false;
         let answer = self.server(host).execute(command, FIRST_PORT);
+        if !SERVERS.has(host) {
+            return answer;
+        }
+
         if !matches!(answer, Answer::Error(_)) {
             self.note_command(host, None, command);
         }
@@ -131,7 +139,7 @@ impl World {
         }
     }
 
-    fn answer_client(&mut self, id: usize, words: &[&[u8]]) -> Answer {
+    pub(super) fn answer_client(&mut self, id: usize, words: &[&[u8]]) -> Answer {
         let mut clients = self.clients_of(Hosts::one(self.network.connections[id].server));
         match *words {
             [b"ID"] => {
@@ -154,7 +162,8 @@ impl World {
     }
 
     fn wait_for_threads(&mut self, host: Host) {
-        if let Some(condition) = self.conditions.get_mut(host).filter(|_| self.setup.barrier_time > 0) {
+        if SERVERS.has(host) && self.setup.barrier_time > 0 {
+            let condition = &mut self.conditions[host];
             condition.idle_at = condition.idle_at.max(self.now * 1_000) + self.setup.barrier_time * 1_000;
         }
     }
@@ -176,7 +185,7 @@ impl World {
     }
 
     pub(super) fn clients_of(&self, servers: Hosts) -> Vec<usize> {
-        let mut clients = self.network.between(PROXIES, servers);
+        let mut clients = self.network.between(!NONE, servers);
         clients.retain(|id| self.now < self.network.connections[*id].served_until);
         clients
     }
@@ -193,7 +202,7 @@ impl World {
         resp::encode(&Answer::Array(vec![bulk("message"), bulk(channel), bulk(message)]), &mut push);
         let push = push.freeze();
         for id in &receivers {
-            self.send(*id, Direction::Replies, self.now, Some(push.clone()));
+            self.send(*id, Direction::Replies, self.now, Packet::Data(push.clone()));
         }
         receivers.len()
     }

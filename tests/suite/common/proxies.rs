@@ -1,9 +1,10 @@
 //! Helpers that start the proxy and observe its state.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use support::{ByteClient, Proxy, ProxyOptions, Value, eventually};
+use tokio::time::Instant;
 
 /// Path of the binary under test.
 pub(crate) const PROXY: &str = env!("CARGO_BIN_EXE_redlock-proxy");

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use support::{Fleet, Kind, Proxy, Relay, eventually, shared};
+use support::{Fleet, Kind, Proxy, Relay, eventually, shared, simulated};
 use tokio::sync::OnceCell;
 
 use super::{patient, settled, start, voters};
@@ -51,11 +51,11 @@ impl Rig {
 impl SharedRig {
     /// Returns the rig that all tests of this process share. There is one for each server kind and number of primaries.
     pub(crate) async fn shared(kind: Kind, count: usize) -> &'static Self {
-        type Rigs = Mutex<HashMap<(Kind, usize), &'static OnceCell<SharedRig>>>;
+        type Rigs = Mutex<HashMap<(Kind, usize, Option<u64>), &'static OnceCell<SharedRig>>>;
         static RIGS: OnceLock<Rigs> = OnceLock::new();
         let rig = {
             let mut rigs = RIGS.get_or_init(Mutex::default).lock().unwrap_or_else(PoisonError::into_inner);
-            *rigs.entry((kind, count)).or_insert_with(|| Box::leak(Box::default()))
+            *rigs.entry((kind, count, simulated::world())).or_insert_with(|| Box::leak(Box::default()))
         };
         let first = async || {
             let fleet = shared(kind, count).await;

@@ -6,10 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::background::Background;
 use crate::resp::{Value, encode_command, parse, parse_command};
+use crate::sockets::{Stream, connect};
 
 /// What a [`Censor`] withholds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,18 +60,10 @@ impl Censor {
     /// Starts a relay to `target` (`host:port`) on a free port.
     pub fn start(target: String, omissions: &[Omission]) -> Self {
         let background = Background::start("censor");
-        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-        listener.set_nonblocking(true).expect("a socket");
-        let address = listener.local_addr().expect("the socket is bound");
         let omissions = Arc::new(Mutex::new(omissions.to_vec()));
         let shared = Arc::clone(&omissions);
-        background.handle().spawn(async move {
-            let listener = TcpListener::from_std(listener).expect("a runtime");
-            while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(carry(client, target.clone(), Arc::clone(&shared)));
-            }
-        });
-        Self { address, omissions, _background: background }
+        let port = background.serve(move |client| carry(client, target.clone(), Arc::clone(&shared)));
+        Self { address: (Ipv4Addr::LOCALHOST, port).into(), omissions, _background: background }
     }
 
     /// Returns the address to connect to instead of the target.
@@ -85,13 +77,12 @@ impl Censor {
     }
 }
 
-async fn carry(mut client: TcpStream, target: String, omissions: Arc<Mutex<Vec<Omission>>>) -> io::Result<()> {
-    let mut server = TcpStream::connect(target).await?;
-    client.set_nodelay(true)?;
-    server.set_nodelay(true)?;
+async fn carry(mut client: Stream, target: String, omissions: Arc<Mutex<Vec<Omission>>>) -> io::Result<()> {
+    let mut server = connect(&target).await?;
     let (mut requests, mut replies, mut commands) = (Vec::new(), Vec::new(), VecDeque::new());
     loop {
         let read = tokio::select! {
+            biased;
             read = client.read_buf(&mut requests) => read?,
             read = server.read_buf(&mut replies) => read?,
         };

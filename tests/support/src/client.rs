@@ -5,21 +5,20 @@
 //! [`TIMEOUT`] and shows the bytes read so far, so a test never hangs and needs no timeout of its own.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
-use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::resp::{Value, encode_command, parse};
+use crate::sockets::{self, Stream};
 use crate::waiting::TIMEOUT;
 
 /// A TCP connection with byte-level control over what is sent and received.
 pub struct ByteClient {
-    stream: TcpStream,
+    stream: Stream,
     /// Bytes received but not yet consumed.
     buffer: Vec<u8>,
 }
@@ -33,9 +32,8 @@ impl ByteClient {
 
     /// Connects to `host:port`.
     pub async fn try_connect(address: impl AsRef<str>) -> io::Result<Self> {
-        let connecting = TcpStream::connect(address.as_ref());
+        let connecting = sockets::connect(address.as_ref());
         let stream = timeout(TIMEOUT, connecting).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-        stream.set_nodelay(true)?;
         Ok(Self::from(stream))
     }
 
@@ -135,8 +133,8 @@ impl ByteClient {
     /// Returns whether the peer has closed or reset the connection. Uses a non-blocking peek, as client libraries do
     /// before they send.
     pub fn has_ended(&self) -> bool {
-        match SockRef::from(&self.stream).peek(&mut [MaybeUninit::uninit()]) {
-            Ok(count) => count == 0 && self.buffer.is_empty(),
+        match self.stream.has_data() {
+            Ok(has_data) => !has_data && self.buffer.is_empty(),
             Err(error) => error.kind() != io::ErrorKind::WouldBlock,
         }
     }
@@ -144,7 +142,8 @@ impl ByteClient {
     /// Returns whether nothing arrives for `duration`, to check that a reply is not sent too early. Silence alone
     /// proves little, so the test should then trigger the reply.
     pub async fn is_quiet_for(&mut self, duration: Duration) -> bool {
-        self.buffer.is_empty() && timeout(duration, self.stream.peek(&mut [0])).await.is_err()
+        self.buffer.is_empty()
+            && timeout(duration, poll_fn(|context| self.stream.poll_readable(context))).await.is_err()
     }
 
     /// Half-closes the connection. Replies can still be read.
@@ -154,16 +153,12 @@ impl ByteClient {
 
     /// Closes the connection with RST instead of FIN.
     pub fn reset(self) {
-        self.stream.set_zero_linger().expect("an open socket takes the option");
-
-        // A process that another test is starting may have a copy of the descriptor, which would delay the close.
-        // Only Linux resets a connection in this way.
-        let _ = rustix::net::connect_unspec(&self.stream);
+        self.stream.reset();
     }
 
     /// Returns the local address, which the peer sees as its remote address.
     pub fn local_address(&self) -> String {
-        self.stream.local_addr().expect("a connected socket has an address").to_string()
+        self.stream.local_address().to_string()
     }
 
     async fn fill(&mut self, awaited: &str) -> io::Result<()> {
@@ -180,14 +175,14 @@ impl ByteClient {
 }
 
 /// Wraps either end of a connection, so a test can also play the server.
-impl From<TcpStream> for ByteClient {
-    fn from(stream: TcpStream) -> Self {
+impl From<Stream> for ByteClient {
+    fn from(stream: Stream) -> Self {
         Self { stream, buffer: Vec::new() }
     }
 }
 
 impl fmt::Debug for ByteClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ByteClient({:?}, \"{}\" unread)", self.stream.peer_addr(), self.buffer.escape_ascii())
+        write!(f, "ByteClient({:?}, \"{}\" unread)", self.stream, self.buffer.escape_ascii())
     }
 }

@@ -7,16 +7,14 @@
 #![expect(clippy::disallowed_methods, reason = "a bound would let one stalled connection delay the others")]
 
 use std::io;
-use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::{Instant, sleep_until};
 
 use crate::background::Background;
-use crate::ports::{Listener, free_port};
+use crate::sockets::{Stream, connect};
 
 /// A set of delayed routes. Dropping it closes them.
 #[derive(Debug)]
@@ -34,13 +32,10 @@ impl Delays {
         if round_trip.is_zero() {
             return target;
         }
-        let _runtime = self.0.handle().enter();
-        let bind = |port| Some((port, Listener::bind_async(port).ok()?));
-        let (port, listener) = (0..20).find_map(|_| bind(free_port())).expect("one of 20 ports stays free");
+
         let (line, in_flight) = unbounded_channel();
-        tokio::spawn(async move { deliver(in_flight, round_trip / 2).await.expect("the kernel's timers work") });
-        tokio::spawn(accept(listener, target, line));
-        port
+        self.0.tasks.spawn(async move { deliver(in_flight, round_trip / 2).await.expect("the kernel's timers work") });
+        self.0.serve(move |near| carry(near, target, line.clone()))
     }
 }
 
@@ -51,20 +46,13 @@ struct Chunk {
     sink: UnboundedSender<Vec<u8>>,
 }
 
-async fn accept(listener: Listener<TcpListener>, target: u16, line: UnboundedSender<Chunk>) {
-    loop {
-        let (near, _) = listener.accept().await.expect("a connection can be accepted");
-        let Ok(far) = TcpStream::connect((Ipv4Addr::LOCALHOST, target)).await else { continue };
-        if near.set_nodelay(true).and(far.set_nodelay(true)).is_ok() {
-            let (from_near, to_near) = near.into_split();
-            let (from_far, to_far) = far.into_split();
-            tokio::spawn(forward(from_near, to_far, line.clone()));
-            tokio::spawn(forward(from_far, to_near, line.clone()));
-        }
-    }
+async fn carry(near: Stream, target: u16, line: UnboundedSender<Chunk>) {
+    let Ok(far) = connect(&format!("127.0.0.1:{target}")).await else { return };
+    let ((from_near, to_near), (from_far, to_far)) = (split(near), split(far));
+    tokio::join!(biased; forward(from_near, to_far, line.clone()), forward(from_far, to_near, line));
 }
 
-async fn forward(mut source: OwnedReadHalf, mut destination: OwnedWriteHalf, line: UnboundedSender<Chunk>) {
+async fn forward(mut source: ReadHalf<Stream>, mut destination: WriteHalf<Stream>, line: UnboundedSender<Chunk>) {
     let (sink, mut arrived) = unbounded_channel::<Vec<u8>>();
     let read = async move {
         let mut buffer = vec![0; 16 * 1024];
@@ -80,13 +68,28 @@ async fn forward(mut source: OwnedReadHalf, mut destination: OwnedWriteHalf, lin
         while let Some(bytes) = arrived.recv().await
             && destination.write_all(&bytes).await.is_ok()
         {}
+        let _ = destination.shutdown().await;
     };
     tokio::join!(read, write);
 }
 
 /// All chunks of a route have the same delay, so they are due in order.
-#[cfg(target_os = "linux")]
 async fn deliver(mut in_flight: UnboundedReceiver<Chunk>, delay: Duration) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if crate::simulated::simulator().is_none() {
+        return deliver_precisely(in_flight, delay).await;
+    }
+
+    while let Some(Chunk { sent, bytes, sink }) = in_flight.recv().await {
+        sleep_until(sent + delay).await;
+        // The receiver may have closed its connection.
+        let _ = sink.send(bytes);
+    }
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+async fn deliver_precisely(mut in_flight: UnboundedReceiver<Chunk>, delay: Duration) -> io::Result<()> {
     use rustix::time::{
         Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
     };
@@ -101,16 +104,6 @@ async fn deliver(mut in_flight: UnboundedReceiver<Chunk>, delay: Duration) -> io
             timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
             timer.readable().await?.clear_ready();
         }
-        // The receiver may have closed its connection.
-        let _ = sink.send(bytes);
-    }
-    Ok(())
-}
-
-#[cfg(not(target_os = "linux"))]
-async fn deliver(mut in_flight: UnboundedReceiver<Chunk>, delay: Duration) -> io::Result<()> {
-    while let Some(Chunk { sent, bytes, sink }) = in_flight.recv().await {
-        tokio::time::sleep_until((sent + delay).into()).await;
         // The receiver may have closed its connection.
         let _ = sink.send(bytes);
     }

@@ -18,6 +18,7 @@
 //! * [`excuses`] and [`pauses`] decide from a schedule of faults whether a lost lock or a pause of grants was avoidable.
 //! * [`contention`] checks that every null has a reason, and that no waiter is overtaken.
 //! * [`linearizable`] runs random programs on one key, and checks that their history is that of one Redis key.
+//! * [`simulated`] lets the simulation replace the sockets and the processes.
 //! * [`waiting`] waits for conditions, [`programs`] runs client programs such as redis-cli, [`driver`] those of Redlock
 //!   libraries.
 //!
@@ -28,6 +29,8 @@
 //! **Cleanup** is automatic: every child process dies with the test process, however that ends (`process`).
 
 pub mod waiting;
+pub mod simulated;
+mod sockets;
 mod ports;
 mod process;
 mod background;

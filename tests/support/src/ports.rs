@@ -13,6 +13,8 @@ use std::os::fd::AsFd;
 use std::process;
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use crate::simulated;
+
 const LOWEST: u16 = 12_000;
 
 /// Returns a loopback port that was free a moment ago and that this process has not returned recently.
@@ -20,6 +22,10 @@ const LOWEST: u16 = 12_000;
 /// Another process may take the port before the caller binds it. The caller should then retry with a new port.
 pub fn free_port() -> u16 {
     static NEXT_OFFSET: AtomicU16 = AtomicU16::new(0);
+    if let Some(number) = simulated::draw() {
+        return LOWEST + number;
+    }
+
     let range = highest() - LOWEST;
     // Concurrent test processes start at different offsets, so they rarely try the same port.
     let start = u16::try_from(process::id() * 97 % u32::from(range)).unwrap_or_default();

@@ -16,16 +16,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::Instant;
 
+use crate::simulated::{Program, simulator};
 use crate::waiting::{POLL_INTERVAL, TIMEOUT};
 use crate::wall_clock::clean_up_after;
 
 /// Returns a command that runs `program` and is killed when the test process ends.
 pub(crate) fn command(program: &Path) -> Command {
     static SETPRIV: OnceLock<PathBuf> = OnceLock::new();
+    if simulator().is_some() {
+        return Command::new(program);
+    }
     if portable::is_selected() {
         return portable::command(program);
     }
@@ -71,8 +76,13 @@ pub fn on_path(program: &str) -> Option<PathBuf> {
 #[derive(Debug)]
 pub(crate) struct Process {
     name: String,
-    id: u32,
-    child: Mutex<Child>,
+    body: Body,
+}
+
+#[derive(Debug)]
+enum Body {
+    Real { id: u32, child: Mutex<Child> },
+    Simulated(Box<dyn Program>),
 }
 
 impl Process {
@@ -80,17 +90,26 @@ impl Process {
     /// kills the child when the thread that spawned it exits.
     pub(crate) fn spawn(name: impl Into<String>, command: Command) -> Self {
         let name = name.into();
+        if let Some(simulator) = simulator() {
+            return Self { name, body: Body::Simulated(simulator.spawn(&command)) };
+        }
+
         let (answer, answered) = mpsc::channel();
         spawner().send((command, answer)).expect("the spawning thread lives as long as the process");
         let child = answered.recv().expect("the spawning thread answers every order");
         let child = child.unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
-        Self { name, id: child.id(), child: Mutex::new(child) }
+        Self { name, body: Body::Real { id: child.id(), child: Mutex::new(child) } }
     }
 
     /// Returns the program's process ID. The `setpriv` wrapper that starts the program execs it, so both have the same
     /// ID.
     pub(crate) fn id(&self) -> u32 {
-        self.id
+        let Body::Real { id, .. } = self.body else { panic!("{} is simulated", self.name) };
+        id
+    }
+
+    pub(crate) fn simulated(&self) -> Option<&dyn Program> {
+        if let Body::Simulated(program) = &self.body { Some(&**program) } else { None }
     }
 
     /// Returns the name used in error messages.
@@ -100,16 +119,24 @@ impl Process {
 
     /// Locks the `Child`, for example to take its pipes.
     pub(crate) fn child(&self) -> MutexGuard<'_, Child> {
-        self.child.lock().unwrap_or_else(PoisonError::into_inner)
+        let Body::Real { child, .. } = &self.body else { panic!("{} is simulated", self.name) };
+        child.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the exit status, or `None` if the process is still running.
     pub(crate) fn exit_status(&self) -> Option<ExitStatus> {
+        if let Some(program) = self.simulated() {
+            return program.exit_status();
+        }
         self.child().try_wait().unwrap_or_else(|error| panic!("cannot wait for {}: {error}", self.name))
     }
 
     /// Sends a signal, unless the process has exited.
     pub(crate) fn signal(&self, signal: Signal) {
+        if let Some(program) = self.simulated() {
+            return program.signal(signal);
+        }
+
         let mut child = self.child();
         if matches!(child.try_wait(), Ok(None)) {
             kill_process(Pid::from_child(&child), signal)
@@ -119,6 +146,10 @@ impl Process {
 
     /// Sends SIGKILL and waits until the process has exited, which closes its sockets.
     pub(crate) fn kill(&self) {
+        if let Some(program) = self.simulated() {
+            return program.signal(Signal::KILL);
+        }
+
         let mut child = self.child();
         if matches!(child.try_wait(), Ok(Some(_))) {
             return;
@@ -126,7 +157,7 @@ impl Process {
         // An error means that the process has already exited.
         let _ = child.kill();
         let _ = child.wait();
-        clean_up_after(self.id);
+        clean_up_after(self.id());
     }
 
     /// Sends SIGSTOP and waits until the process has stopped, since signals are delivered asynchronously.
@@ -134,7 +165,7 @@ impl Process {
         self.signal(Signal::STOP);
         let started = Instant::now();
         // The state is `t` if the process is being traced.
-        while !matches!(self.state(), Some('T' | 't')) {
+        while self.simulated().is_none() && !matches!(self.state(), Some('T' | 't')) {
             assert!(started.elapsed() < TIMEOUT, "{} does not stop", self.name);
             thread::sleep(Duration::from_micros(200));
         }
@@ -166,11 +197,15 @@ impl Process {
     /// port, while this one is about to fail to bind it.
     pub(crate) fn listens_on(&self, port: u16) -> bool {
         const LISTENING: &str = "0A";
+        if let Some(program) = self.simulated() {
+            // Nothing else has that port.
+            return program.exit_status().is_none();
+        }
         if portable::is_selected() {
-            return portable::listens_on(self.id, port);
+            return portable::listens_on(self.id(), port);
         }
         // A process that has just ended has no descriptors to read.
-        let Ok(descriptors) = fs::read_dir(format!("/proc/{}/fd", self.id)) else { return false };
+        let Ok(descriptors) = fs::read_dir(format!("/proc/{}/fd", self.id())) else { return false };
         let inode = |target: PathBuf| Some(target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned());
         let own: Vec<_> = descriptors.flatten().filter_map(|entry| inode(fs::read_link(entry.path()).ok()?)).collect();
         let suffix = format!(":{port:04X}");
@@ -190,15 +225,15 @@ impl Process {
     /// Returns the current resource usage; panics if the process has exited.
     pub(crate) fn footprint(&self) -> Footprint {
         if portable::is_selected() {
-            return portable::footprint(self.id).unwrap_or_else(|| panic!("{} has ended", self.name));
+            return portable::footprint(self.id()).unwrap_or_else(|| panic!("{} has ended", self.name));
         }
         let gone = |error| panic!("{} cannot be measured: {error}", self.name);
-        let status = fs::read_to_string(format!("/proc/{}/status", self.id)).unwrap_or_else(gone);
+        let status = fs::read_to_string(format!("/proc/{}/status", self.id())).unwrap_or_else(gone);
         let resident = status
             .lines()
             .find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
         let resident = resident.unwrap_or_else(|| panic!("{} has ended", self.name));
-        let descriptors = fs::read_dir(format!("/proc/{}/fd", self.id))
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", self.id()))
             .map_or_else(|error| panic!("{}: {error}", self.name), Iterator::count);
         // Fields 14 and 15 are user and system time in clock ticks. Linux reports 100 per second, regardless of its
         // internal tick rate.
@@ -210,13 +245,13 @@ impl Process {
 
     /// Returns the one-letter process state, such as `T` for stopped, or `None` if it cannot be read.
     fn state(&self) -> Option<char> {
-        if portable::is_selected() { portable::state(self.id) } else { self.stat()?.chars().next() }
+        if portable::is_selected() { portable::state(self.id()) } else { self.stat()?.chars().next() }
     }
 
     /// Returns `/proc/<id>/stat` from the third field on. Splits at the last parenthesis, because the program name may
     /// contain parentheses.
     fn stat(&self) -> Option<String> {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.id)).ok()?;
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.id())).ok()?;
         Some(stat.rsplit_once(") ")?.1.to_owned())
     }
 }

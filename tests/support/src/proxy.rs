@@ -10,9 +10,9 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::time::Instant;
 
 use rustix::process::Signal;
+use tokio::time::Instant;
 
 use crate::client::ByteClient;
 use crate::history::logged::LoggedHolds;
@@ -215,7 +215,7 @@ impl Proxy {
     /// Starts a proxy that is expected to fail, and returns its exit status and log.
     pub async fn fails(binary: impl AsRef<Path>, port: u16, options: &ProxyOptions) -> (ExitStatus, String) {
         let process = Process::spawn("a proxy that fails", options.command(binary.as_ref(), port));
-        let log = Log::follow(process.child().stderr.take().expect("its standard error is piped"), None);
+        let log = Log::of(&process, None);
         let status = process.wait_exit().await;
         log.wait_for_end();
         log.assert_no_panic();
@@ -367,8 +367,7 @@ impl Drop for Proxy {
 /// Starts the proxy and waits until it responds. Returns `None` if another process has taken the port.
 async fn launch(binary: &Path, port: u16, options: &ProxyOptions) -> Option<(Process, Log)> {
     let process = Process::spawn(format!("the proxy on port {port}"), options.command(binary, port));
-    let errors = process.child().stderr.take().expect("its standard error is piped");
-    let log = Log::follow(errors, options.history.clone());
+    let log = Log::of(&process, options.history.clone());
     let started = Instant::now();
     while !(process.listens_on(port) && answers(port, options).await) {
         if let Some(status) = process.exit_status() {

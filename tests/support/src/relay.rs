@@ -8,7 +8,7 @@
 //! The relay works on bytes, not packets, so discarded data has already been acknowledged to the sender. Packet loss
 //! that lasts until TCP times out is a different fault. The relay can cut a command or a reply in the middle.
 //!
-//! It runs on its own thread (`background`) and on the real clock. Its methods take effect before they return. Random
+//! It runs in the `background`. Its methods take effect before they return. Random
 //! values derive from the seed, the connection ID and the direction, so a run is reproducible up to the timing of the
 //! two endpoints.
 
@@ -16,13 +16,15 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::io::{AsyncWriteExt, split};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::Instant;
 
-use crate::background::Background;
-use crate::ports::{Listener, free_port};
+use crate::background::{Background, Tasks};
+use crate::simulated::simulator;
+use crate::sockets::{self, Acceptor, Stream};
 use crate::waiting::{TIMEOUT, eventually};
 
 mod links;
@@ -31,8 +33,6 @@ mod split;
 use links::{Link, Shared, Signals};
 use pump::{End, Pump};
 pub use split::Cuts;
-
-type PortListener = Listener<tokio::net::TcpListener>;
 
 /// A direction of data flow through the relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -135,10 +135,10 @@ impl Relay {
     pub fn start_distant(target: impl Into<String>, seed: u64, round_trip: Duration) -> Self {
         let background = Background::start("relay");
         let shared = Arc::new(Shared::new(target.into(), seed, round_trip / 2));
-        let (port, listener) = bind_free(&background);
+        let (port, listener) = background.listen();
         #[expect(clippy::disallowed_methods, reason = "a test sends only a few requests, and must not block")]
         let (listening, requests) = unbounded_channel();
-        background.handle().spawn(run(Arc::clone(&shared), port, listener, requests));
+        background.tasks.spawn(run(Arc::clone(&shared), port, listener, requests, background.tasks.clone()));
         Self { port, shared, listening, _background: background }
     }
 
@@ -260,13 +260,19 @@ impl Relay {
     fn end_all(&self, end: End) {
         let ending = self.shared.links().len();
         self.shared.ends.send_replace((ending as u64, end));
+        if simulator().is_some() {
+            // Its tasks run before any time passes.
+            return self.shared.links().iter().for_each(|link| link.open.store(false, Ordering::Release));
+        }
         self.shared.wait_until("its connections to end", |links| links[..ending].iter().all(|link| !link.is_open()));
     }
 
     fn set_port_state(&self, wanted: PortState) {
         let (done, answered) = mpsc::channel();
         self.listening.send(Listening { wanted, done }).expect("the relay runs as long as it is owned");
-        answered.recv_timeout(TIMEOUT).expect("the relay opens or closes its port");
+        if simulator().is_none() {
+            answered.recv_timeout(TIMEOUT).expect("the relay opens or closes its port");
+        }
     }
 }
 
@@ -284,19 +290,14 @@ struct Listening {
     done: mpsc::Sender<()>,
 }
 
-fn bind_free(background: &Background) -> (u16, PortListener) {
-    let _context = background.handle().enter();
-    for _ in 0..20 {
-        let port = free_port();
-        if let Ok(listener) = PortListener::bind_async(port) {
-            return (port, listener);
-        }
-    }
-    panic!("20 ports in a row were taken before the relay could bind them");
-}
-
 /// Accepts connections and handles requests to open or close the port, until the runtime shuts down.
-async fn run(shared: Arc<Shared>, port: u16, listener: PortListener, mut requests: UnboundedReceiver<Listening>) {
+async fn run(
+    shared: Arc<Shared>,
+    port: u16,
+    listener: Box<dyn Acceptor>,
+    mut requests: UnboundedReceiver<Listening>,
+    tasks: Tasks,
+) {
     let mut listener = Some(listener);
     loop {
         tokio::select! {
@@ -311,27 +312,27 @@ async fn run(shared: Arc<Shared>, port: u16, listener: PortListener, mut request
                 // The requester may have timed out.
                 let _ = done.send(());
             }
-            accepted = accept_on(listener.as_ref()) => {
+            accepted = accept_on(listener.as_deref()) => {
                 if let Ok((client, peer)) = accepted {
                     let (link, signals) = shared.register(peer.ip());
-                    tokio::spawn(carry(Arc::clone(&shared), link, client, signals));
+                    tasks.spawn(carry(Arc::clone(&shared), link, client, signals));
                 }
             }
         }
     }
 }
 
-async fn accept_on(listener: Option<&PortListener>) -> io::Result<(TcpStream, std::net::SocketAddr)> {
+async fn accept_on(listener: Option<&(dyn Acceptor + 'static)>) -> io::Result<(Stream, std::net::SocketAddr)> {
     match listener {
         Some(listener) => listener.accept().await,
         None => std::future::pending().await,
     }
 }
 
-async fn bind_again(port: u16) -> PortListener {
+async fn bind_again(port: u16) -> Box<dyn Acceptor> {
     let started = Instant::now();
     loop {
-        match PortListener::bind_async(port) {
+        match sockets::listen(port) {
             Ok(listener) => return listener,
             Err(error) => assert!(started.elapsed() < TIMEOUT, "the relay cannot have port {port} again: {error}"),
         }
@@ -340,22 +341,21 @@ async fn bind_again(port: u16) -> PortListener {
 }
 
 /// Handles one connection from accept to close.
-async fn carry(shared: Arc<Shared>, link: Arc<Link>, mut client: TcpStream, signals: Signals) {
+async fn carry(shared: Arc<Shared>, link: Arc<Link>, mut client: Stream, signals: Signals) {
     // Do not race the connect against the end signal: a cancelled connect gives no control over FIN or RST.
     let target = shared.target.lock().expect("the mutex is not poisoned").clone();
-    let mut server = TcpStream::connect(target).await.ok();
+    let mut server = sockets::connect(&target).await.ok();
     let end = match &mut server {
         Some(server) => through(&shared, &link, &mut client, server, signals).await,
         // The client's connection has already been accepted, so an unreachable target shows as a reset.
         None => End::Reset,
     };
-    for stream in [Some(client), server].into_iter().flatten() {
-        // Both calls fail only if the socket is already closed. Shut down before dropping, because closing a socket
-        // with unread data sends RST.
-        let _ = match end {
-            End::Close => socket2::SockRef::from(&stream).shutdown(std::net::Shutdown::Write),
-            End::Reset => stream.set_zero_linger(),
-        };
+    for mut stream in [Some(client), server].into_iter().flatten() {
+        match end {
+            // Closing a socket with unread data would send RST. The call fails only if the connection has ended.
+            End::Close => _ = stream.shutdown().await,
+            End::Reset => stream.reset(),
+        }
     }
     link.open.store(false, Ordering::Release);
     let _links = shared.links();
@@ -363,19 +363,9 @@ async fn carry(shared: Arc<Shared>, link: Arc<Link>, mut client: TcpStream, sign
 }
 
 /// Forwards data until both directions reach EOF, one of them fails, or the relay ends the connection.
-async fn through(
-    shared: &Shared,
-    link: &Link,
-    client: &mut TcpStream,
-    server: &mut TcpStream,
-    mut signals: Signals,
-) -> End {
-    for stream in [&*client, &*server] {
-        // Fails only if the socket is already closed, which the pumps will detect.
-        let _ = stream.set_nodelay(true);
-    }
-    let (from_client, to_client) = client.split();
-    let (from_server, to_server) = server.split();
+async fn through(shared: &Shared, link: &Link, client: &mut Stream, server: &mut Stream, mut signals: Signals) -> End {
+    let (from_client, to_client) = split(client);
+    let (from_server, to_server) = split(server);
     let [to_server_half_closes, to_client_half_closes] = signals.half_closes;
     let to_server = Pump::new(shared, link, Direction::ToServer, to_server, to_server_half_closes);
     let to_client = Pump::new(shared, link, Direction::ToClient, to_client, to_client_half_closes);

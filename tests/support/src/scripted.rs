@@ -10,18 +10,18 @@
 //! are independent of each other. Withholding a reply also withholds all later replies on that connection
 //! ([`Action::Silence`]): no real server skips a reply, and a client would mistake the next one for it.
 
-use std::collections::HashMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::background::Background;
 use crate::resp::{Arguments, parse_command};
+use crate::sockets::Stream;
 use crate::waiting::eventually;
 
 mod action;
@@ -70,7 +70,7 @@ struct State {
     on_connect: Option<Action>,
     recorded: Vec<Recorded>,
     connections: u64,
-    open: HashMap<u64, watch::Sender<bool>>,
+    open: BTreeMap<u64, watch::Sender<bool>>,
 }
 
 /// A mock Redis server whose reaction to each command a test can script. Dropping it closes its port and connections.
@@ -94,19 +94,9 @@ impl ScriptedNode {
     /// Starts a mock server on a free port.
     pub fn start() -> Self {
         let background = Background::start("scripted node");
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let port = listener.local_addr().expect("a bound listener has an address").port();
-        listener.set_nonblocking(true).expect("a listener takes the option");
         let state = Shared::default();
         let accepting = state.clone();
-        background.handle().spawn(async move {
-            let listener = TcpListener::from_std(listener).expect("a listener can be registered");
-            loop {
-                if let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(serve(accepting.clone(), stream));
-                }
-            }
-        });
+        let port = background.serve(move |stream| serve(accepting.clone(), stream));
         Self { port, state, _background: background }
     }
 
@@ -223,7 +213,7 @@ impl fmt::Debug for ScriptedNode {
 }
 
 /// Serves one connection until either side closes it.
-async fn serve(shared: Shared, mut stream: TcpStream) {
+async fn serve(shared: Shared, mut stream: Stream) {
     let (id, mut open, greeting) = {
         let mut state = shared.lock();
         state.connections += 1;
@@ -232,15 +222,14 @@ async fn serve(shared: Shared, mut stream: TcpStream) {
         state.open.insert(id, sender);
         (id, open, state.on_connect.clone())
     };
-    // Fails only if the socket is already closed, which the next read detects.
-    let _ = stream.set_nodelay(true);
     let mut connection = Connection { shared: shared.clone(), caller: Caller::new(id), mute: Mute::No };
     let ended = tokio::select! {
+        biased;
         ended = connection.run(&mut stream, greeting) => ended,
         _ = open.wait_for(|open| !open) => Ended::Closed,
     };
     if ended == Ended::Reset {
-        let _ = stream.set_zero_linger();
+        stream.reset();
     }
     drop(stream);
     shared.lock().open.remove(&id);
@@ -268,7 +257,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(&mut self, stream: &mut TcpStream, greeting: Option<Action>) -> Ended {
+    async fn run(&mut self, stream: &mut Stream, greeting: Option<Action>) -> Ended {
         if let Some(action) = greeting {
             let greeting = Recorded { at: Instant::now(), connection: self.caller.id, arguments: Vec::new() };
             let is_reply = matches!(action, Action::Reply(_));
@@ -301,7 +290,7 @@ impl Connection {
         }
     }
 
-    async fn command(&mut self, stream: &mut TcpStream, arguments: Arguments) -> Option<Ended> {
+    async fn command(&mut self, stream: &mut Stream, arguments: Arguments) -> Option<Ended> {
         let recorded = Recorded { at: Instant::now(), connection: self.caller.id, arguments };
         // The write of a periodic probe would take the action that is meant for a lock.
         let is_probe = matches!(&recorded.arguments[..], [_, key, _, xx] if key.ends_with(b":trial") && xx == b"XX");
@@ -323,7 +312,7 @@ impl Connection {
     }
 
     /// Performs `action`. Returns how the connection ends, or `None` if it stays open.
-    async fn act(&mut self, stream: &mut TcpStream, command: &Recorded, mut action: Action) -> Option<Ended> {
+    async fn act(&mut self, stream: &mut Stream, command: &Recorded, mut action: Action) -> Option<Ended> {
         while let Action::Delay(duration, then) = action {
             tokio::time::sleep(duration).await;
             action = *then;

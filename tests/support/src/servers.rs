@@ -10,11 +10,12 @@
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, io};
 
 use tempfile::TempDir;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::client::ByteClient;
 use crate::history::leaks::Found;
@@ -279,7 +280,7 @@ impl Server {
         }
         // SAVE fails while a background save for a replica is still running. `eventually` would make this future
         // not `Send`.
-        let began = std::time::Instant::now();
+        let began = Instant::now();
         while self.command(&["SAVE"]).await != Value::ok() {
             assert!(began.elapsed() < crate::TIMEOUT, "the server does not write a snapshot");
             tokio::time::sleep(crate::waiting::POLL_INTERVAL).await;

@@ -6,7 +6,11 @@
 use std::fmt::Display;
 use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::simulated;
 
 /// Timeout for every wait in this crate. It only detects hangs; tests never assert it as a bound.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -16,8 +20,6 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Polls `condition` every few milliseconds until it is true. Panics after [`TIMEOUT`], with `what` in the message.
-///
-/// The timeout uses the real clock, so a hanging test fails even if tokio's clock is paused.
 #[track_caller]
 pub fn eventually<C>(condition: C, what: impl Display) -> impl Future<Output = ()>
 where
@@ -38,5 +40,8 @@ async fn wait_for<C: AsyncFnMut() -> bool>(mut condition: C, what: impl FnOnce()
 /// Returns a key that no other test in any process uses: `prefix:<process>:<number>`.
 pub fn unique_key(prefix: &str) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(1);
+    if let Some(number) = simulated::draw() {
+        return format!("{prefix}:0:{number}");
+    }
     format!("{prefix}:{}:{}", process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }

@@ -49,7 +49,8 @@ impl Fragile {
 fn connect(nodes: &[ScriptedNode]) -> Primaries {
     let address = |node: &ScriptedNode| PrimaryAddress::Server(node.address().parse().expect("an address"));
     let defaults = PrimariesConfig::new(nodes.iter().map(address).collect()).expect("a few primaries");
-    Primaries::connect(PrimariesConfig { quarantine: Quarantine::Off, ..defaults }, Clock::runtime(), &Arc::default())
+    let config = PrimariesConfig { quarantine: Quarantine::Off, ..defaults };
+    Primaries::connect(&config, Clock::runtime(), &(Arc::new(crate::entropy::SystemEntropy) as _), &Arc::default())
 }
 
 #[tokio::test]

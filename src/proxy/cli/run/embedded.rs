@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use super::options::{Source, SourceArgs};
 use crate::cli::args::SettingsArgs;
 use crate::config::{Address, Config, Problems};
-use crate::server::Server;
+use crate::server::{Machine, Server};
 
 /// A running in-process proxy.
 pub(super) struct Embedded {
@@ -53,7 +53,7 @@ impl Embedded {
         resolve_ahead(servers.iter().copied(), servers.len() / 2 + 1).await;
         let server = Server::bind(config, Inherited::default()).await.map_err(|error| error.to_string())?;
         let (stop, stopped) = oneshot::channel();
-        let server = tokio::spawn(async { _ = server.run(async { _ = stopped.await }).await });
+        let server = tokio::spawn(async { _ = server.start(Machine::real()).serve(async { _ = stopped.await }).await });
         Ok(Self { _folder: folder, socket, stop, server })
     }
 

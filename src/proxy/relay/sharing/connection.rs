@@ -9,7 +9,7 @@
 //! cause head-of-line blocking is phased out (it drains): outstanding requests are answered, its clients move to
 //! another connection, and it closes. The same happens once it is a few minutes old.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -83,7 +83,7 @@ struct SharedSocket {
 struct SharedQueue {
     requests: BytesMut,
     pending: VecDeque<PendingReplies>,
-    inboxes: HashMap<u64, Arc<ClientInbox>>,
+    inboxes: BTreeMap<u64, Arc<ClientInbox>>,
     /// Whether the shared connection's I/O task has ended, so that no more replies will arrive.
     has_ended: bool,
 }
@@ -118,7 +118,7 @@ impl SharedConnection {
             settings,
         });
         let share = shared.join();
-        tokio::spawn(SharedTask { shared: Arc::clone(&shared), upstreams }.run());
+        tokio::spawn(upstreams.clock.host(SharedTask { shared: Arc::clone(&shared), upstreams }.run()));
         (shared, share)
     }
 

@@ -5,13 +5,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dashmap::DashMap;
-use redlock_locks::entropy::{Entropy, SystemEntropy};
 use redlock_metrics::counters::Counters;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::connection::{ConnectionShare, SharedConnection, SharedSettings};
 use super::inbox::UnreadReplies;
@@ -123,7 +122,7 @@ impl Upstreams {
             database_after_script: (!matches!(chosen.run, Some(UpstreamRun::Id(_)))).then(|| database.to_string()),
             stall_timeout: SHARED_STALL_TIMEOUT + took.min(self.answer_timeout),
             // Jitter, so that connections opened together do not expire together.
-            lifetime: SHARED_LIFETIME + Duration::from_secs(SystemEntropy.jitter() % SHARED_LIFETIME.as_secs()),
+            lifetime: SHARED_LIFETIME + Duration::from_secs(self.entropy.jitter() % SHARED_LIFETIME.as_secs()),
         }
     }
 

@@ -47,6 +47,7 @@ impl Upstreams {
         loop {
             if let Ok((generation, server)) = self.server().await {
                 tokio::select! {
+                    biased;
                     () = self.watch_server(generation, &server, &own) => {}
                     _ = chosen.wait_for(|chosen| chosen.generation != generation) => continue,
                 }
@@ -72,6 +73,7 @@ impl Upstreams {
                 }
             };
             tokio::select! {
+                biased;
                 () = self.hold_until_closed(&mut kept) => {}
                 () = moved => {}
             }

@@ -19,7 +19,6 @@ use dashmap::DashMap;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use redlock_core::lock::{Moment, Resource, Token};
 use redlock_locks::coordinator::{Coordinator, KnownGrant};
-use redlock_locks::entropy::{Entropy, SystemEntropy};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -92,7 +91,7 @@ impl Details {
         // A client that leaves cancels its question.
         self.open.retain(|_, sender| !sender.is_closed());
 
-        let id = SystemEntropy.jitter();
+        let id = self.coordinator.entropy().jitter();
         let (sender, mut answers) = mpsc::channel(PEERS);
         self.open.insert(id, sender);
         self.send(QUESTION, id, lines);

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dashmap::DashMap;
 use redlock_locks::coordinator::Coordinator;
-use redlock_locks::entropy::{Entropy, SystemEntropy};
 use redlock_locks::set::Primaries;
 use redlock_locks::set::health::{Cause, Obstacle};
 use tokio::sync::{mpsc, oneshot};
@@ -38,7 +37,7 @@ impl Objections {
         // A client that leaves cancels its question.
         self.open.retain(|_, sender| !sender.is_closed());
 
-        let id = SystemEntropy.jitter();
+        let id = self.coordinator.entropy().jitter();
         let (sender, answer) = oneshot::channel();
         self.open.insert(id, sender);
         self.coordinator.tell_proxies(format!("spare? {id}").into());

@@ -1,7 +1,6 @@
 //! Sends the requests of a program to real proxies or servers.
 
 use std::io;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{Connection, Framing, Request, Response};
 use crate::resp::encode_command;
@@ -67,7 +66,7 @@ impl Connection for TcpConnection {
     }
 
     fn unix_ms(&self, _proxy: usize) -> Option<u64> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).ok().filter(|_| self.shares_clock)?;
+        let now = self.shares_clock.then(crate::simulated::unix_time)?;
         now.as_millis().try_into().ok()
     }
 }

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::history::logged::LoggedHolds;
+use crate::process::Process;
 use crate::waiting::TIMEOUT;
 
 /// Maximum number of lines kept. The oldest are dropped first.
@@ -26,7 +27,21 @@ struct Lines {
 }
 
 impl Log {
-    pub(super) fn follow(pipe: impl io::Read + Send + 'static, history: Option<LoggedHolds>) -> Self {
+    /// Follows the standard error of `process`, which must be piped.
+    pub(super) fn of(process: &Process, history: Option<LoggedHolds>) -> Self {
+        let Some(program) = process.simulated() else {
+            return Self::follow(process.child().stderr.take().expect("its standard error is piped"), history);
+        };
+        assert!(history.is_none(), "a simulated proxy's log has no other format");
+
+        // Each line is passed on as it is written, so there is no end to wait for.
+        let log = Self(Arc::new(Lines { ended: true, ..Lines::default() }.into()));
+        let writer = log.clone();
+        program.follow_log(Box::new(move |line| writer.push(line)));
+        log
+    }
+
+    fn follow(pipe: impl io::Read + Send + 'static, history: Option<LoggedHolds>) -> Self {
         let log = Self(Arc::default());
         let writer = log.clone();
         let read_all = move || {

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Direction, Fault, Link, Shared};
+use crate::sockets::Stream;
 
 /// How a connection ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) struct Pump<'a> {
     shared: &'a Shared,
     link: &'a Link,
     direction: Direction,
-    sink: WriteHalf<'a>,
+    sink: WriteHalf<&'a mut Stream>,
     faults: watch::Receiver<Fault>,
     half_closes: watch::Receiver<u64>,
     fault: Fault,
@@ -59,7 +59,7 @@ impl<'a> Pump<'a> {
         shared: &'a Shared,
         link: &'a Link,
         direction: Direction,
-        sink: WriteHalf<'a>,
+        sink: WriteHalf<&'a mut Stream>,
         half_closes: watch::Receiver<u64>,
     ) -> Self {
         let stream = link.id * 2 + direction as u64;
@@ -84,7 +84,7 @@ impl<'a> Pump<'a> {
     }
 
     /// Forwards data, applying the current fault, until EOF has been passed on. An error ends the whole connection.
-    pub(super) async fn run(mut self, mut source: ReadHalf<'_>) -> Result<(), End> {
+    pub(super) async fn run(mut self, mut source: ReadHalf<&mut Stream>) -> Result<(), End> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
             if self.is_truncated() {

@@ -19,13 +19,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
 use super::store::{self, Caller, Store};
 use super::{Recorded, name_of};
 use crate::background::Background;
 use crate::resp::{Arguments, parse_command};
+use crate::sockets::Stream;
 
 /// Delay before a received command runs. Long enough to see the EOF of a client that closes right after sending.
 const BEFORE_RUN: Duration = Duration::from_millis(20);
@@ -58,19 +58,9 @@ impl ScriptedDragonfly {
     /// Starts a server on a free port.
     pub fn start() -> Self {
         let background = Background::start("scripted Dragonfly");
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let port = listener.local_addr().expect("a bound listener has an address").port();
-        listener.set_nonblocking(true).expect("a listener takes the option");
         let state = Shared::default();
         let accepting = state.clone();
-        background.handle().spawn(async move {
-            let listener = TcpListener::from_std(listener).expect("a listener can be registered");
-            loop {
-                if let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(serve(accepting.clone(), stream));
-                }
-            }
-        });
+        let port = background.serve(move |stream| serve(accepting.clone(), stream));
         Self { port, state, _background: background }
     }
 
@@ -98,14 +88,12 @@ impl fmt::Debug for ScriptedDragonfly {
 }
 
 /// Serves one connection until either side closes it.
-async fn serve(shared: Shared, mut stream: TcpStream) {
+async fn serve(shared: Shared, mut stream: Stream) {
     let id = {
         let mut state = shared.lock();
         state.connections += 1;
         state.connections
     };
-    // Fails only if the socket is already closed, which the next read detects.
-    let _ = stream.set_nodelay(true);
     let mut connection = Connection {
         shared,
         caller: Caller::new(id),
@@ -209,7 +197,7 @@ impl Connection {
     }
 
     fn execute(&mut self, arguments: Arguments) -> Vec<u8> {
-        let recorded = Recorded { at: std::time::Instant::now(), connection: self.caller.id, arguments };
+        let recorded = Recorded { at: Instant::now(), connection: self.caller.id, arguments };
         let arguments = &recorded.arguments;
         let second = arguments.get(1).map_or_default(|word| String::from_utf8_lossy(word).to_uppercase());
         let reply = match (name_of(arguments).as_str(), second.as_str()) {

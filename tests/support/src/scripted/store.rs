@@ -2,7 +2,11 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::simulated::unix_time;
 
 /// The mock Redis server's state for one client connection.
 #[derive(Debug)]
@@ -61,7 +65,7 @@ impl Default for Store {
 /// Returns 40 hex digits that are unique within this process. A timestamp makes them differ between processes too.
 fn new_run_id() -> String {
     static RUNS: AtomicU64 = AtomicU64::new(1);
-    let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos());
+    let nanos = unix_time().as_nanos();
     format!("{:016x}{:024x}", RUNS.fetch_add(1, Ordering::Relaxed), nanos)
 }
 
@@ -351,7 +355,7 @@ fn command_info(caller: &Caller, names: &[Vec<u8>]) -> Vec<u8> {
 }
 
 fn time() -> Vec<u8> {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = unix_time();
     let mut reply = b"*2\r\n".to_vec();
     reply.extend(bulk(since.as_secs().to_string()));
     reply.extend(bulk(since.subsec_micros().to_string()));

@@ -11,7 +11,8 @@ async fn a_crash_strands_only_unanswered_requests() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let tap = Tap::start(Target::Proxy(0, listener.local_addr().expect("it is bound").to_string()), &journal).await;
     let mut client = ByteClient::connect(tap.address.to_string()).await;
-    let mut proxy = ByteClient::from(listener.accept().await.expect("the tap connects").0);
+    let mut proxy =
+        ByteClient::from(Box::new(listener.accept().await.expect("the tap connects").0) as support::simulated::Stream);
     for request in [["RLOCK", "answered"], ["REXTEND", "renewed"], ["RLOCK", "open"]] {
         client.send(&request).await;
         proxy.read_reply().await;
