@@ -1,5 +1,8 @@
 //! A restricted login is restricted on both sides of the proxy, and the upstream's password outlasts its outage.
 
+use std::time::Duration;
+
+use support::resp::encode_command;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::anonymous::{UPSTREAM_PASSWORD, assert_locks, guarded, options, with_password};
@@ -69,6 +72,27 @@ async fn a_selector_that_reads_all_keys_gives_no_lock() {
     set_user(&upstream, "shop", "~shop:* +@all (~* +@read)").await;
     let proxy = start(options().await.set("upstream", upstream.address())).await;
     assert_denied(&mut log_in(&proxy, "AUTH shop shop").await, "RLOCK payroll 1000").await;
+}
+
+#[apply(simulated)]
+async fn a_split_or_pipelined_login_gets_only_its_own_rights() {
+    let upstream = Server::start(Kind::Redis, ServerOptions::default()).await;
+    set_user(&upstream, "shop", "~shop:* +@all").await;
+    let proxy = start(options().await.set("upstream", upstream.address())).await;
+
+    let login = encode_command(&["AUTH", "shop", "shop"]);
+    let split = (1..login.len()).map(|at| (login[..at].to_vec(), login[at..].to_vec(), 1));
+    let pipelined = (Vec::new(), [encode_command(&["GET", "shop:a"]), login.clone()].concat(), 2);
+    for (first, rest, replies) in split.chain([pipelined]) {
+        let mut client = ByteClient::connect(proxy.address()).await;
+        client.send_raw(first).await;
+        assert!(client.is_quiet_for(Duration::from_millis(10)).await);
+        client.send_raw(rest).await;
+        assert_eq!(client.read_replies(replies).await.last(), Some(&Value::ok()));
+
+        assert_denied(&mut client, "RLOCK payroll 1000").await;
+        granted(&client.call(&["RLOCK", &unique_key("shop"), LONGEST_TTL]).await);
+    }
 }
 
 #[tokio::test]

@@ -257,6 +257,9 @@ impl UpstreamRelay {
             _ => None,
         };
         self.client_state.identified(new_identity, is_alone);
+        if matches!(command.topic, Topic::Auth | Topic::Hello) {
+            self.client_state.sent_login();
+        }
     }
 }
 

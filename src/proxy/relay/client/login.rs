@@ -14,6 +14,9 @@ use crate::relay::{Credentials, OpenError};
 use crate::router::{Route, SessionMode};
 use crate::stream::ClientStream;
 
+/// No user has this name, since it has a space. So its ACL shows no rights, and the client is probed for each.
+const UNKNOWN_USER: &[u8] = b"of this connection";
+
 /// The right `relay`.
 impl UpstreamRelay {
     /// Refuses a request for the upstream if the client's user lacks the right.
@@ -60,7 +63,11 @@ impl UpstreamRelay {
     }
 
     fn upstream_user(&self) -> &[u8] {
-        self.client_state.identity().credentials.login().map_or(DEFAULT_USER.as_bytes(), |(user, _)| user)
+        let identity = self.client_state.identity();
+        if identity.has_unseen_login {
+            return UNKNOWN_USER;
+        }
+        identity.credentials.login().map_or(DEFAULT_USER.as_bytes(), |(user, _)| user)
     }
 
     /// Whether `pending` needs no probe.

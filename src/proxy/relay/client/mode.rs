@@ -1006,6 +1006,8 @@ pub(super) struct ClientIdentity {
     /// Whether the upstream connection has state that cannot be restored on another, so that the client must keep this
     /// one.
     pub(super) is_pinned: bool,
+    /// Whether the client has sent a login that could not be followed, so that `credentials` may be an earlier user's.
+    pub(super) has_unseen_login: bool,
 }
 
 impl ClientState {
@@ -1045,6 +1047,11 @@ impl ClientState {
             .unwrap_or_else(|| ClientIdentity { is_pinned: true, ..self.identity.clone() });
         let before = std::mem::replace(&mut self.identity, new_identity);
         self.identity_before = is_alone.then(|| Box::new(before));
+    }
+
+    /// Must follow [`identified`](Self::identified) if that request was a login.
+    pub(super) fn sent_login(&mut self) {
+        self.identity.has_unseen_login |= self.identity.is_pinned;
     }
 
     /// Records a reply with the RESP type byte `kind`. If it is an error, undoes the changes to the connection's state

@@ -25,7 +25,7 @@ const ADMIN_COMMANDS: [&[&[u8]]; 2] = [&[b"LASTSAVE"], &[b"SLOWLOG", b"LEN"]];
 pub(super) enum Subject {
     /// Whether the server checks the ACL first, as Redis does, so that any other error shows a permission.
     CheckOrder,
-    /// Whether the user of this name has all rights. Only an administrator may ask, so a wrong name gains nothing.
+    /// Whether the user of this name has all rights.
     Everything(Bytes),
     AnyKey,
     Key(Bytes),
