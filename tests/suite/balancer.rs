@@ -12,7 +12,7 @@ use support::{
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use crate::common::{Lock, PROXY, admin_address, draining, get_until, patient, relays, start};
+use crate::common::{Lock, PROXY, Rig, admin_address, draining, get_until, patient, relays, start};
 
 const SHIPPED: &str = include_str!("../../deploy/haproxy/haproxy.cfg");
 
@@ -102,24 +102,27 @@ impl Balanced {
     }
 }
 
-#[tokio::test]
+/// Like HAProxy, a relay accepts the first byte for a client that has left, and resets at the second. The proxy waits for that
+/// only briefly, so a real HAProxy would have to be scheduled in time.
+#[apply(simulated)]
 async fn the_grant_for_a_client_that_has_left_is_withdrawn() {
-    // Only one thread handles the events of two connections in order.
-    let balanced = Balanced::start_with(&SHIPPED.replace("\nglobal\n", "\nglobal\n  nbthread 1\n")).await;
-    let mut client = balanced.connect_to_first().await;
-    let proxy = &balanced.proxies[0];
+    let Rig { fleet, relays, proxy } = Rig::relayed(Kind::any(), 3, &[]).await;
+    let balancer = Relay::start(proxy.address());
+    let mut client = ByteClient::connect(balancer.address()).await;
 
-    balanced.routes.iter().for_each(|route| route.set(Direction::ToClient, Fault::Hold));
+    for relay in &relays {
+        relay.set(Direction::ToClient, Fault::Hold);
+    }
     client.send(&["RLOCK", "job", "60000"]).await;
-    eventually(async || balanced.fleet.holding("job").await >= 2, "the lock to be set").await;
+    eventually(async || fleet.holding("job").await == 3, "the lock to be set").await;
     drop(client);
 
-    // HAProxy has passed the EOF on once it has answered a later request.
-    balanced.connect().await.call(&["PING"]).await;
-    balanced.routes.iter().for_each(Relay::heal);
+    // The relay has passed the EOF on once a later request has been answered through it.
+    ByteClient::connect(balancer.address()).await.call(&["PING"]).await;
+    relays.iter().for_each(Relay::heal);
 
     eventually(async || proxy.counter("rlock_abandoned").await == 1, "the withdrawal").await;
-    eventually(async || balanced.fleet.holding("job").await == 0, "the lock to be free").await;
+    eventually(async || fleet.holding("job").await == 0, "the lock to be free").await;
 }
 
 #[tokio::test]

@@ -84,42 +84,42 @@ impl Failure {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn minority_killed_every_command_works_promptly() {
     minority_down(Failure::Killed).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn minority_stopped_every_command_works_promptly() {
     minority_down(Failure::Stopped).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn minority_unreachable_every_command_works_promptly() {
     minority_down(Failure::BlackHoled).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn minority_refusing_every_command_works_promptly() {
     minority_down(Failure::Refusing).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn majority_killed_every_command_is_noquorum_with_reasons() {
     majority_down(Failure::Killed).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn majority_stopped_every_command_is_noquorum_with_reasons() {
     majority_down(Failure::Stopped).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn majority_unreachable_every_command_is_noquorum() {
     majority_down(Failure::BlackHoled).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn majority_refusing_every_command_is_noquorum_with_reasons() {
     majority_down(Failure::Refusing).await;
 }

@@ -131,7 +131,7 @@ async fn fencing_tokens_keep_growing_after_the_only_survivor_stops() {
     tokio::join!(grows("true"), grows("false"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_that_a_surviving_primary_knows_to_have_ended_is_not_reclaimed() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;
@@ -145,7 +145,7 @@ async fn a_lock_that_a_surviving_primary_knows_to_have_ended_is_not_reclaimed() 
     assert!(reclaim(&proxy, "job", &next).await.integer() > 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn wait_with_an_expired_token_takes_no_lock_from_its_holder() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;
@@ -188,7 +188,7 @@ async fn every_proxy_tells_operators_and_clients_what_is_happening() {
     assert!(idle.command(&["RLOCK", "a", "60000"]).await.is_null());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_count_of_reclaimed_locks_that_is_not_read_is_not_zero() {
     const UNREAD: [Omission; 1] = [Omission::denied("GET redlock-proxy:repair:")];
     let mut fleet = Fleet::start(Kind::any(), 3).await;
@@ -226,7 +226,7 @@ async fn reclaim_off_lets_the_lock_end() {
     assert_eq!((grace_periods(&proxy).await, get(&admin_address(&proxy).await, "/ready").await.status), (0, 503));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn locks_are_reclaimed_while_a_member_is_away() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;
@@ -237,7 +237,7 @@ async fn locks_are_reclaimed_while_a_member_is_away() {
     assert_eq!(proxy.command(&["RUNLOCK", "job", &token]).await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_reclaim_replaces_what_a_snapshot_has_brought_back_but_no_other_reclaim() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;
@@ -285,7 +285,7 @@ async fn operators_and_scripts_are_served_in_a_grace_period() {
     );
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_locks_of_a_surviving_primary_are_listed_and_named_in_the_plan() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;
@@ -309,7 +309,7 @@ async fn the_locks_of_a_surviving_primary_are_listed_and_named_in_the_plan() {
     assert!(plan.contains("incomplete") && plan.ends_with(": permits, plain, readers"), "{plan}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_plan_tells_a_failed_search_from_an_empty_one() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;

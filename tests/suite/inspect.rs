@@ -12,7 +12,7 @@ fn field(map: &Value, name: &str) -> Value {
     map.field(name).unwrap_or_else(|| panic!("no {name} in {map:?}")).clone()
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rinspect_shows_owner_and_ttl_but_no_token() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -50,7 +50,7 @@ async fn rinspect_shows_owner_and_ttl_but_no_token() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rinspect_and_rprimaries_are_maps_in_resp3() {
     let rig = Rig::shared(Kind::any(), 3).await;
     let mut client = resp3(&rig.proxy).await;
@@ -87,7 +87,7 @@ async fn rinspect_reports_contested_or_unknown_without_a_majority() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rinspect_changes_nothing() {
     let rig = Rig::shared(Kind::any(), 3).await;
     let mut client = rig.proxy.connect().await;
@@ -101,7 +101,7 @@ async fn rinspect_changes_nothing() {
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rprimaries_shows_state_and_last_error() {
     let mut rig = Rig::direct(Kind::any(), 3, &[]).await;
     rig.proxy.wait_ready().await;
@@ -168,7 +168,7 @@ async fn rprimaries_reports_an_eviction_policy() {
 
 /// RINSPECT and RBREAK must find a semaphore permit with any number, because proxies of the previous version pick
 /// permit numbers at random and do not record how many permits there are.
-#[tokio::test]
+#[apply(simulated)]
 async fn permit_is_found_and_broken_whatever_its_number() {
     for &kind in Kind::all() {
         let rig = Rig::shared_relayed(kind, 3, &[("node_timeout_ms", 300)]).await;
@@ -199,7 +199,7 @@ async fn permit_is_found_and_broken_whatever_its_number() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn inspecting_a_free_lock_takes_few_commands() {
     const TIMES: u64 = 50;
     for &kind in Kind::all() {

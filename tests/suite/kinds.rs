@@ -6,7 +6,7 @@ use crate::common::{LONGEST_TTL, Rig, granted, no_primary_holds};
 
 const KINDS: [&[&str]; 5] = [&[], &["SHARED"], &["PERMITS", "1"], &["PERMITS", "3"], &["PERMITS", "4", "SESSION"]];
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_request_that_disagrees_with_the_holders_is_refused() {
     for &kind in Kind::all() {
         let rig = Rig::shared(kind, 3).await;
@@ -29,7 +29,7 @@ async fn a_request_that_disagrees_with_the_holders_is_refused() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_owner_takes_over_only_with_takeover() {
     let rig = Rig::shared(Kind::any(), 3).await;
     for options in [&[][..], &["FENCE"], &["PERMITS", "1"], &["WAIT", "50"]] {
@@ -44,7 +44,7 @@ async fn an_owner_takes_over_only_with_takeover() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn takeover_needs_an_owner_and_an_exclusive_record() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     for options in [&["TAKEOVER"][..], &["OWNER", "me", "SHARED", "TAKEOVER"]] {

@@ -1,6 +1,7 @@
 //! Each `limits.*` key is enforced at its limit, and not below.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use support::resp::encode_command;
 use support::{Action, ByteClient, Kind, Proxy, ProxyOptions, ScriptedNode, TIMEOUT, Value, eventually, shared};
@@ -46,7 +47,7 @@ async fn is_refused(proxy: &Proxy, command: &[&str], error: &str) {
     client.expect_closed().await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn request_bytes_bound_all_arguments_of_a_request_together() {
     let proxy = limited("limits.request_bytes", 16_384).await;
     let mut client = proxy.connect().await;
@@ -58,7 +59,7 @@ async fn request_bytes_bound_all_arguments_of_a_request_together() {
     assert_eq!(shown.field("proto-max-bulk-len"), Some(&Value::bulk("16384")));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn request_elements_bound_the_arguments_of_a_request() {
     let proxy = limited("limits.request_elements", 16).await;
     let mut client = proxy.connect().await;
@@ -67,7 +68,7 @@ async fn request_elements_bound_the_arguments_of_a_request() {
     is_refused(&proxy, &[&["COMMAND", "INFO"][..], &["ping"; 15]].concat(), "invalid multibulk length").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn key_bytes_bound_the_name_of_a_lock() {
     let proxy = limited("limits.key_bytes", 40).await;
     let mut client = proxy.connect().await;
@@ -131,7 +132,7 @@ async fn flood(address: String, command: &[u8]) -> (TcpStream, std::io::Result<u
     (stream, Ok(sent))
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn limits_connections_rejects_the_next_client() {
     let proxy = limited("limits.connections", 2).await;
     let (mut one, other) = (connect_until_accepted(&proxy).await, connect_until_accepted(&proxy).await);
@@ -212,7 +213,7 @@ async fn full_output_buffer_pauses_client_and_loses_nothing() {
     sending.await.expect("the rest was sent");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn idle_timeout_ms_closes_only_silent_clients() {
     let proxy = limited("limits.idle_timeout_ms", 1000).await;
     let (mut idle, mut busy) = (proxy.connect().await, proxy.connect().await);
@@ -236,7 +237,7 @@ async fn idle_timeout_ms_closes_only_silent_clients() {
     assert_eq!(busy.call(&["PING"]).await, Value::simple("PONG"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_client_that_waits_for_its_lock_is_not_idle() {
     let (nodes, proxy) = in_front_of_nodes(&[("limits.idle_timeout_ms", "1000")]).await;
     for node in &nodes {
@@ -246,7 +247,7 @@ async fn a_client_that_waits_for_its_lock_is_not_idle() {
     granted(&client.call(&["RLOCK", "job", "600000"]).await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn request_limits_are_lower_before_auth() {
     for (elements, bytes, settings) in [
         (10, 16_384, vec![]),
@@ -283,7 +284,7 @@ async fn request_limits_are_lower_before_auth() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn reply_nesting_bounds_what_a_primary_may_answer() {
     for (levels, fine) in [(8, true), (9, false), (100_000, false)] {
         let node = ScriptedNode::start();
@@ -305,7 +306,7 @@ async fn reply_nesting_bounds_what_a_primary_may_answer() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn operations_per_primary_bounds_requests_in_flight() {
     let (nodes, proxy) = in_front_of_nodes(&[("limits.operations_per_primary", "64"), ("attempts", "1")]).await;
     for node in &nodes {

@@ -40,7 +40,7 @@ async fn links_per_primary_sets_the_number_of_connections() {
 }
 
 /// A handshake that times out starts over, so a long one would keep a busy or distant proxy without a quorum.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_handshake_takes_few_round_trips() {
     const ROUND_TRIP_MS: u64 = 700;
     let rig = Rig::relayed(Kind::any(), 3, &[("connect_timeout_ms", 7 * ROUND_TRIP_MS)]).await;
@@ -60,7 +60,7 @@ async fn links_of(server: &Server) -> usize {
     list.lines().filter(|line| line.contains(" name=redlock-proxy ")).count()
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_key_always_takes_the_same_link() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let options = patient(nodes.iter().map(ScriptedNode::address));
@@ -108,7 +108,7 @@ async fn expect_links(nodes: &[ScriptedNode], options: ProxyOptions, count: usiz
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lost_link_reconnects_and_is_counted() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &[("links_per_primary", 2)]).await;
@@ -151,7 +151,7 @@ async fn events_of_a_primary_are_logged_once_for_all_links() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_advice_against_eviction_names_dragonflys_flag() {
     let node = scripted();
     node.set_info("maxmemory", "1000000");
@@ -160,7 +160,7 @@ async fn the_advice_against_eviction_names_dragonflys_flag() {
     assert!(proxy.wait_for_log("may evict keys").await.contains("start it without --cache_mode"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn reconnects_to_a_dead_primary_back_off() {
     let node = scripted();
     let others = [scripted(), scripted()];
@@ -169,7 +169,7 @@ async fn reconnects_to_a_dead_primary_back_off() {
     node.forget_commands();
     let before = node.accepted();
     node.on_connect(Action::Close);
-    let lost = std::time::Instant::now();
+    let lost = tokio::time::Instant::now();
     node.close_all();
     // Each attempt opens two connections at once: the link, and one that queries the server's capabilities. The
     // subscription for notices reconnects with the same backoff, which makes three.
@@ -181,7 +181,7 @@ async fn reconnects_to_a_dead_primary_back_off() {
     voters(&proxy, 3).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn link_is_replaced_after_silence_timeout_ms() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let settings = [("silence_timeout_ms", 700), ("node_timeout_ms", 300), ("probe_interval_ms", 60_000)];
@@ -199,7 +199,7 @@ async fn link_is_replaced_after_silence_timeout_ms() {
     assert_eq!(proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_primary_that_is_merely_slow_keeps_its_link() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let settings = [("silence_timeout_ms", 20_000), ("node_timeout_ms", 150)];
@@ -218,7 +218,7 @@ async fn a_primary_that_is_merely_slow_keeps_its_link() {
     assert_eq!(primary_field(&proxy, 0, "reconnects").await, "0");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn idle_link_is_probed_every_probe_interval_ms() {
     let node = scripted();
     let other = scripted();
@@ -232,7 +232,7 @@ async fn idle_link_is_probed_every_probe_interval_ms() {
     assert_eq!(other.commands_named("ROLE").len(), 2);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn handshake_times_out_after_connect_timeout_ms() {
     for timeout in [200, 900] {
         let silent = ScriptedNode::start();
@@ -255,7 +255,7 @@ async fn handshake_times_out_after_connect_timeout_ms() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn failed_initial_connection_is_retried() {
     for &kind in Kind::all() {
         let servers = Fleet::start(kind, 3).await;
@@ -274,7 +274,7 @@ async fn failed_initial_connection_is_retried() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn primary_that_does_not_read_delays_no_client() {
     // Enough to overflow the buffers of both sockets.
     const LOCKS: usize = 3_000;
@@ -310,7 +310,7 @@ async fn primary_that_does_not_read_delays_no_client() {
 
 /// Every script that the proxy sends must start with a line that declares an empty flag list. On Dragonfly this forces
 /// atomic execution, even if `default_lua_flags` turns that off. Other servers treat the line as a comment.
-#[tokio::test]
+#[apply(simulated)]
 async fn every_script_requests_atomic_execution() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set("quarantine", "auto")).await;
@@ -333,7 +333,7 @@ async fn every_script_requests_atomic_execution() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn first_requests_wait_for_every_link_to_a_threaded_server() {
     let node = scripted();
     node.set_info("thread_count", "4");
@@ -348,7 +348,7 @@ async fn first_requests_wait_for_every_link_to_a_threaded_server() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn links_share_a_survey_and_load_only_missing_scripts() {
     for &kind in Kind::all() {
         let server = Server::start(kind, support::ServerOptions::default()).await;
@@ -371,7 +371,7 @@ async fn links_share_a_survey_and_load_only_missing_scripts() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_handshake_that_times_out_gets_more_time() {
     let node = scripted();
     node.on("DELEX", Action::delay(Duration::from_millis(500)));
@@ -379,7 +379,7 @@ async fn a_handshake_that_times_out_gets_more_time() {
     granted(&proxy.command(&["RLOCK", "job", LONGEST_TTL]).await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_frozen_proxy_is_unsubscribed_from_dragonfly() {
     const CLIENTS: &str = "id=901 name=application send-wait-time=60\nid=902 name=redlock-notices\n\
         id=903 name=redlock-notices send-wait-time=0\nid=904 name=redlock-notices send-wait-time=60\n";

@@ -1,6 +1,6 @@
 //! RLOCKS, RBREAK and their subcommands: listing locks across all proxies, and breaking stuck ones.
 
-use std::time::Instant;
+use tokio::time::Instant;
 
 use support::{
     ByteClient, Direction, Fault, Fleet, Kind, TIMEOUT, Value, eventually, free_port, run_program, shared, unique_key,
@@ -21,7 +21,7 @@ fn names(list: &Value) -> Vec<String> {
     names
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rlocks_lists_locks_held_on_a_quorum() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -55,7 +55,7 @@ async fn rlocks_lists_locks_held_on_a_quorum() {
 
 /// RLOCKS and RBREAK must not wait for an unresponsive primary. RLOCKS inspects only a few locks at a time, so a wait
 /// on each lock would delay all the others.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_silent_primary_delays_neither_rlocks_nor_rbreak() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[]).await;
     let mut client = rig.proxy.connect().await;
@@ -74,7 +74,7 @@ async fn a_silent_primary_delays_neither_rlocks_nor_rbreak() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn readers_and_permits_are_listed_and_broken_one_by_one() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -109,7 +109,7 @@ async fn readers_and_permits_are_listed_and_broken_one_by_one() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn listed_names_are_those_that_clients_use() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("key_prefix", "pre[fix]*:")).await;
@@ -147,7 +147,7 @@ async fn a_hundred_thousand_locks_are_listed_in_bounded_memory() {
     assert!(grown < 100 * 1024 * 1024, "{grown} bytes");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rlocks_needs_a_quorum() {
     let mut rig = Rig::direct(Kind::any(), 3, &[]).await;
     rig.fleet[0].kill();
@@ -156,7 +156,7 @@ async fn rlocks_needs_a_quorum() {
     eventually(refused, "the loss to be noticed").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rbreak_ends_the_lock_of_the_holder_it_names() {
     for rig in every_rig().await {
         let (mut client, key) = (rig.proxy.connect().await, unique_key("stuck"));
@@ -179,7 +179,7 @@ async fn rbreak_ends_the_lock_of_the_holder_it_names() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn holder_of_a_broken_session_lock_is_notified() {
     let fleet = shared(Kind::any(), 3).await;
     let (here, there) = (start(patient(fleet.addresses())).await, start(patient(fleet.addresses())).await);
@@ -194,7 +194,7 @@ async fn holder_of_a_broken_session_lock_is_notified() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rbreak_can_be_switched_off() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("rbreak", false)).await;
@@ -259,7 +259,7 @@ async fn locks_takes_a_name_and_the_proxys_file() {
     assert!(stdout.contains("ROUND TRIP") && stdout.contains("locks pause for "), "{stdout}{stderr}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn one_lock_and_its_permits_are_listed_without_a_scan() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses())).await;
@@ -278,7 +278,7 @@ async fn one_lock_and_its_permits_are_listed_without_a_scan() {
     assert_eq!(client.call(&["RLOCKS", "MATCH", "a"]).await.items(), []);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_listing_by_owner_reads_the_records_in_batches() {
     const LOCKS: u64 = 2_000;
     let fleet = Fleet::start(Kind::any(), 3).await;

@@ -26,7 +26,7 @@ async fn call(client: &mut ByteClient, verb: &str, keys: &[String], rest: &[&str
     client.call(&words).await
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn several_locks_are_taken_extended_and_released_with_one_token() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -49,7 +49,7 @@ async fn several_locks_are_taken_extended_and_released_with_one_token() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_nulls_and_errors_are_those_of_rlock() {
     let rig = Rig::shared(Kind::any(), 3).await;
     let keys = keys(2);
@@ -78,7 +78,7 @@ async fn rmlock_nulls_and_errors_are_those_of_rlock() {
 }
 
 /// If one key of an RMLOCK is held by another client, the refused request must not keep any of its other keys.
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_keeps_none_when_one_is_held() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -98,7 +98,7 @@ async fn rmlock_keeps_none_when_one_is_held() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_without_a_quorum_keeps_none() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[("node_timeout_ms", 200)]).await;
     rig.settled().await;
@@ -116,7 +116,7 @@ async fn rmlock_without_a_quorum_keeps_none() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_owner_takes_over_all_or_keeps_its_locks() {
     let rig = Rig::shared(Kind::any(), 3).await;
     let mut client = rig.proxy.connect().await;
@@ -134,7 +134,7 @@ async fn rmlock_owner_takes_over_all_or_keeps_its_locks() {
     assert_eq!(call(&mut client, "RMUNLOCK", &keys, &[&second.token]).await, Value::Integer(3));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn several_locks_cost_one_round_trip() {
     let rig = Rig::relayed(Kind::any(), 3, &[]).await;
     rig.settled().await;
@@ -208,17 +208,17 @@ async fn overlapping_sets(options: &[&'static str]) {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn overlapping_rmlocks_never_hold_a_part() {
     overlapping_sets(&[]).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn overlapping_rmlock_waiters_never_deadlock() {
     overlapping_sets(&["WAIT", "600000"]).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_outcomes_are_counted() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let mut client = rig.proxy.connect().await;

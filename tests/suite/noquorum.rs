@@ -46,7 +46,7 @@ async fn two_reply_with(words: &str) -> ([ScriptedNode; 3], Proxy) {
     (nodes, proxy)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn noquorum_names_each_kind_of_server_error() {
     for (words, reason) in WORDS {
         let (nodes, proxy) = two_reply_with(words).await;
@@ -69,7 +69,7 @@ async fn noquorum_names_each_kind_of_server_error() {
 
 /// A script's WRONGTYPE error must be recognized in both formats: Redis 7 puts the error code first, while earlier
 /// versions and Dragonfly put the script location first.
-#[tokio::test]
+#[apply(simulated)]
 async fn wrongtype_means_not_held_in_every_error_format() {
     const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
     for location in [
@@ -92,7 +92,7 @@ async fn wrongtype_means_not_held_in_every_error_format() {
 
 /// Enough primaries answer, but their answers conflict. The NOQUORUM error must report the disagreement, and not only
 /// name the unavailable primary.
-#[tokio::test]
+#[apply(simulated)]
 async fn noquorum_reports_disagreement_among_primaries() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
@@ -106,7 +106,7 @@ async fn noquorum_reports_disagreement_among_primaries() {
     assert_eq!(proxy.command(&["REXTEND", "reasons", "token", LONGEST_TTL]).await, Value::error(&expected));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn release_refused_by_a_server_is_repeated_later() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set("probe_interval_ms", 100)).await;
@@ -125,7 +125,7 @@ async fn release_refused_by_a_server_is_repeated_later() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn long_noquorum_reasons_are_truncated() {
     let story = format!("ERR {}", "and so on ".repeat(60));
     let (_nodes, proxy) = two_reply_with(&story).await;
@@ -160,7 +160,7 @@ async fn noquorum_identifies_sentinels_and_cluster_nodes() {
     eventually(reported, "both to be named").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn wrong_primary_password_is_authentication_failed() {
     for &kind in Kind::all() {
         let options = ServerOptions { password: Some("right".into()), ..ServerOptions::default() };
@@ -184,7 +184,7 @@ async fn wrong_primary_password_is_authentication_failed() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn queued_requests_also_report_the_silent_primaries() {
     const CAPACITY: u64 = 64;
     for &kind in Kind::all() {
@@ -217,7 +217,7 @@ async fn queued_requests_also_report_the_silent_primaries() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn failed_probe_does_not_mark_a_primary_as_replica() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let options = patient(nodes.iter().map(ScriptedNode::address)).set("probe_interval_ms", 100);
@@ -234,7 +234,7 @@ async fn failed_probe_does_not_mark_a_primary_as_replica() {
     assert!(!proxy.log().contains("a replica"), "{}", proxy.log());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn garbage_from_a_primary_only_closes_its_link() {
     for garbage in ["hello\r\n", "$-7\r\n", ":1\r\n:1\r\n", "\0\0\0\0\r\n", "%1\r\n+a\r\n"] {
         let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
@@ -257,7 +257,7 @@ async fn garbage_from_a_primary_only_closes_its_link() {
 }
 
 /// A proxy that resumes after a pause counts the votes waiting in its sockets, although their timeout has passed.
-#[tokio::test]
+#[apply(simulated)]
 async fn votes_received_while_the_proxy_is_paused_count() {
     let timeout = Duration::from_secs(3);
     let rig = Rig::shared_relayed(Kind::any(), 3, &[("node_timeout_ms", 3_000)]).await;

@@ -13,7 +13,7 @@ pub(crate) fn censors(fleet: &Fleet, omissions: &[Omission]) -> Vec<Censor> {
     fleet.iter().map(|server| Censor::start(server.address(), omissions)).collect()
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_server_that_withholds_an_essential_reply_has_no_vote() {
     let server = Server::start(Kind::any(), ServerOptions::default()).await;
     let table: [(&[Omission], &str); 12] = [
@@ -38,7 +38,7 @@ async fn a_server_that_withholds_an_essential_reply_has_no_vote() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_server_that_withholds_anything_else_votes_until_it_loses_data() {
     let table: [&[Omission]; 7] = [
         &[Absent("run_id")],
@@ -62,7 +62,7 @@ async fn a_server_that_withholds_anything_else_votes_until_it_loses_data() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_refill_needs_a_complete_list_of_keys() {
     let table = [
         (Reply("SCAN", "*2\r\n$1\r\n0\r\n*0\r\n"), "SCAN does not list all keys"),
@@ -88,7 +88,7 @@ async fn a_refill_needs_a_complete_list_of_keys() {
     .await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_kill_that_a_busy_server_did_not_run_is_repeated() {
     let fleet = Fleet::start(Kind::any(), 1).await;
     let censor = Censor::start(fleet[0].address(), &[Reply("CLIENT KILL", "-BUSY Redis is busy running a script\r\n")]);

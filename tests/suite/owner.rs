@@ -81,7 +81,7 @@ async fn owner_retries_through_another_proxy_at_once() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn take_over_invalidates_the_previous_token() {
     for &kind in Kind::all() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;
@@ -100,7 +100,7 @@ async fn take_over_invalidates_the_previous_token() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn take_over_keeps_the_longer_ttl() {
     for &kind in Kind::all() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;
@@ -121,7 +121,7 @@ async fn take_over_keeps_the_longer_ttl() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn different_owners_and_no_owner_exclude_each_other() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let holders: [&[&str]; 3] = [&["OWNER", "a", "TAKEOVER"], &["OWNER", "b", "TAKEOVER"], &[]];
@@ -139,7 +139,7 @@ async fn different_owners_and_no_owner_exclude_each_other() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn owners_with_a_common_prefix_are_distinct() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let hex = "0123456789abcdef0123456789abcdef01234567";
@@ -161,7 +161,7 @@ async fn owners_with_a_common_prefix_are_distinct() {
 
 /// Whether a lock record belongs to the requesting `OWNER` is decided only by the format of its value, because another
 /// proxy may have written it.
-#[tokio::test]
+#[apply(simulated)]
 async fn only_records_in_the_owners_format_are_taken_over() {
     let SharedRig { fleet, proxy, .. } = Rig::shared(Kind::any(), 3).await;
     let hex = "0123456789abcdef0123456789abcdef01234567";
@@ -187,13 +187,13 @@ async fn only_records_in_the_owners_format_are_taken_over() {
 /// The client half-closes its connection while the proxy is finding out that the existing record has the same `OWNER`.
 /// The proxy must not replace the token then: that could steal the lock from the owner's next grant, for a reply that
 /// is never read.
-#[tokio::test]
+#[apply(simulated)]
 async fn no_take_over_after_the_clients_stream_has_ended() {
     stream_ends_before_the_take_over(&[]).await;
 }
 
 /// A full pipeline keeps the session from reading, so only the kernel knows of the EOF.
-#[tokio::test]
+#[apply(simulated)]
 async fn no_take_over_after_an_eof_that_is_still_unread() {
     stream_ends_before_the_take_over(&[("limits.pipeline_depth", 1)]).await;
 }

@@ -21,7 +21,7 @@ fn number(token: &str) -> usize {
     token.rsplit_once('.').and_then(|(_, number)| number.parse().ok()).unwrap_or_else(|| panic!("no permit: {token}"))
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn permits_are_granted_until_none_is_free() {
     for rig in every_rig().await {
         let (mut client, key) = (rig.proxy.connect().await, unique_key("permits"));
@@ -51,7 +51,7 @@ async fn permits_are_granted_until_none_is_free() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn free_semaphore_is_not_read_and_full_one_is_not_written() {
     let rig = Rig::direct(Kind::any(), 1, &[]).await;
     let mut client = rig.proxy.connect().await;
@@ -80,7 +80,7 @@ async fn free_semaphore_is_not_read_and_full_one_is_not_written() {
     assert_eq!(calls().await, [reads + 10, writes]);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_new_owner_reads_no_permits_and_may_take_its_own_over_later() {
     let rig = Rig::direct(Kind::any(), 1, &[]).await;
     let mut client = rig.proxy.connect().await;
@@ -98,7 +98,7 @@ async fn a_new_owner_reads_no_permits_and_may_take_its_own_over_later() {
     assert_eq!(client.call(&["RUNLOCK", "exports", &first.token]).await, Value::Integer(0));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_inspection_reads_permits_only_of_a_held_semaphore() {
     let rig = Rig::direct(Kind::any(), 1, &[]).await;
     let state = async |name: &str| rig.proxy.command(&["RINSPECT", name]).await.field("state").map(Value::text);
@@ -110,7 +110,7 @@ async fn an_inspection_reads_permits_only_of_a_held_semaphore() {
     assert_eq!(rig.fleet[0].calls("mget").await, reads);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn clients_of_two_proxies_never_hold_more_than_permitted() {
     const PERMITS: usize = 3;
     let mut rig = Rig::direct(Kind::any(), 3, &[]).await;
@@ -139,7 +139,7 @@ async fn clients_of_two_proxies_never_hold_more_than_permitted() {
     assert_eq!(turns.load(Ordering::SeqCst), 160);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn owner_retry_gets_the_same_permit() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("permits"));
     let mut client = rig.proxy.connect().await;
@@ -155,7 +155,7 @@ async fn owner_retry_gets_the_same_permit() {
 /// A client abandons a request for a semaphore permit while it is in flight, and retries with the same `OWNER` through
 /// another proxy. It must end up with one permit, although each request alone would find a free one and another client
 /// keeps taking and releasing one.
-#[tokio::test]
+#[apply(simulated)]
 async fn concurrent_requests_of_one_owner_hold_one_permit() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 3).await;
@@ -205,7 +205,7 @@ async fn concurrent_requests_of_one_owner_hold_one_permit() {
 }
 
 /// A key of another type reads as a free permit and refuses the attempt, as if a rival had been faster.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_request_that_loses_every_free_permit_starts_over() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses())).await;
@@ -222,7 +222,7 @@ async fn a_request_that_loses_every_free_permit_starts_over() {
     assert!(cast >= 2 * 4 * 2, "two passes over four permits need a quorum each time, but there were {cast} votes");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn session_permit_is_renewed_and_its_loss_names_lock_and_token() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("permits"));
     let mut client = resp3(&rig.proxy).await;
@@ -239,7 +239,7 @@ async fn session_permit_is_renewed_and_its_loss_names_lock_and_token() {
     assert_eq!(client.read_reply().await, loss);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lock_with_1024_permits_grants_distinct_ones() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("permits"));
     let mut client = rig.proxy.connect().await;

@@ -36,7 +36,7 @@ async fn refilled(proxy: &Proxy) {
     voters(proxy, 3).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn locks_of_an_hour_outlive_a_rolling_restart() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(fleet.addresses())).await;
@@ -64,7 +64,7 @@ async fn a_proxy_takes_a_refill_over_from_a_job() {
     assert!(job.wait().await.expect("it ends with its input").success());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn on_copies_every_kind_of_record_and_nothing_else() {
     join_all(Kind::all().iter().map(|kind| copies_every_kind(*kind))).await;
 }
@@ -135,7 +135,7 @@ async fn copies_every_kind(kind: Kind) {
     assert!(fleet[0].exists("a*:own").await, "{kind}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_take_over_that_missed_a_primary_is_not_copied_back() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let relay = Relay::start(fleet[2].address());
@@ -162,7 +162,7 @@ async fn a_take_over_that_missed_a_primary_is_not_copied_back() {
     assert_eq!(fleet.holding("released").await, 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lowered_max_ttl_shortens_no_copy() {
     join_all(Kind::all().iter().map(|kind| keeps_the_longest_expiry(*kind))).await;
 }
@@ -220,7 +220,7 @@ async fn every_proxy_shows_the_progress_and_one_takes_over() {
     refilled(&second).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_blocked_refill_reports_its_reason() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     drop(start(options(fleet.addresses())).await);

@@ -108,7 +108,7 @@ impl Held {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_granted_by_a_bare_majority_survives_a_failure() {
     for kind in Kind::all() {
         let mut set = Set::start(*kind).await;
@@ -129,7 +129,7 @@ async fn a_lock_granted_by_a_bare_majority_survives_a_failure() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_survives_a_granters_failure_before_its_repair() {
     for (kind, renews) in Kind::all().iter().flat_map(|kind| [(*kind, false), (*kind, true)]) {
         let mut set = Set::start(kind).await;
@@ -157,7 +157,7 @@ async fn a_lock_survives_a_granters_failure_before_its_repair() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_check_before_a_restart_repairs_locks_or_refuses() {
     let set = Set::start(Kind::any()).await;
     let locks = set.take_on_bare_majority().await;
@@ -175,7 +175,7 @@ async fn the_check_before_a_restart_repairs_locks_or_refuses() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_check_before_a_restart_spares_copies_of_tokens() {
     let set = Set::start(Kind::any()).await;
     let proxy = &set.proxies[0];
@@ -211,7 +211,7 @@ async fn the_check_before_a_restart_skims_fencing_counters() {
     assert!((1..50).contains(&scans), "{scans} round trips");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn one_renewal_through_any_proxy_repairs_a_lock() {
     let set = Set::start(Kind::any()).await;
     let repaired = async |lock| {
@@ -227,7 +227,7 @@ async fn one_renewal_through_any_proxy_repairs_a_lock() {
     join_all(LOCKS.map(repaired)).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_during_a_repair_leaves_nothing_behind() {
     let set = Set::start(Kind::any()).await;
     let guards = async || set.fleet[2].command(&["KEYS", "redlock-proxy:repair:*"]).await.items().len();
@@ -242,7 +242,7 @@ async fn a_release_during_a_repair_leaves_nothing_behind() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_blocked_adopted_lock_is_listed_and_can_be_broken() {
     let mut set = Set::start(Kind::any()).await;
     let lock = Held::take(&set.proxies[0], LOCKS[5]).await;
@@ -255,7 +255,7 @@ async fn a_blocked_adopted_lock_is_listed_and_can_be_broken() {
     assert_eq!(set.fleet.holding(lock.name).await, 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn one_disputed_key_blocks_only_itself() {
     let mut set = Set::start(Kind::any()).await;
     let tokens = [1, 2].map(|_| Token::sign(None, SystemEntropy.token_bytes()));

@@ -33,7 +33,7 @@ async fn shared_by(fleet: &Fleet, key: &str, count: i64) {
     eventually(all, format_args!("{count} to hold {key} on every primary")).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn readers_share_a_lock_and_keep_a_writer_out() {
     for rig in every_rig().await {
         let (mut client, key) = (rig.proxy.connect().await, unique_key("shared"));
@@ -107,7 +107,7 @@ async fn writer_excludes_readers_of_another_proxy() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_ends_with_its_last_reader() {
     for rig in every_rig().await {
         let (mut client, key) = (rig.proxy.connect().await, unique_key("shared"));
@@ -125,7 +125,7 @@ async fn take_with_retries(client: &mut ByteClient, key: &str) -> Lock {
     granted(&client.call(&["RLOCK", key, LONGEST_TTL, "WAIT", "30000"]).await)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn expired_reader_is_not_revived_by_other_readers() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("shared"));
     let mut client = rig.proxy.connect().await;
@@ -146,7 +146,7 @@ async fn expired_reader_is_not_revived_by_other_readers() {
     release(&mut client, &key, &long).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_shared_lock_excludes_libraries_and_is_excluded_by_them() {
     for rig in every_rig().await {
         let (mut client, key) = (rig.proxy.connect().await, unique_key("shared"));
@@ -167,7 +167,7 @@ async fn a_shared_lock_excludes_libraries_and_is_excluded_by_them() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn owner_of_a_shared_lock_is_a_label() {
     let (rig, key) = (Rig::shared(Kind::any(), 3).await, unique_key("shared"));
     let mut client = rig.proxy.connect().await;
@@ -183,7 +183,7 @@ async fn owner_of_a_shared_lock_is_a_label() {
     assert!(client.call(&["RLOCK", &key, "1000", "SHARED", "FENCE"]).await.is_error_with("ERR FENCE cannot"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn several_locks_are_shared_as_one() {
     for rig in every_rig().await {
         let (mut client, [one, other]) = (rig.proxy.connect().await, [(); 2].map(|()| unique_key("shared")));
@@ -203,7 +203,7 @@ async fn several_locks_are_shared_as_one() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn shared_session_lock_is_renewed_and_its_loss_reported() {
     for &kind in Kind::all() {
         let (rig, key) = (Rig::shared(kind, 3).await, unique_key("shared"));
@@ -220,7 +220,7 @@ async fn shared_session_lock_is_renewed_and_its_loss_reported() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn scripts_are_resent_after_script_flush() {
     for &kind in Kind::all() {
         let (rig, key) = (Rig::direct(kind, 3, &[]).await, unique_key("shared"));
@@ -244,7 +244,7 @@ async fn scripts_are_resent_after_script_flush() {
 
 /// The proxy resends the script that takes a shared lock after a NOSCRIPT error, but must not do so once that lock's
 /// release has been sent.
-#[tokio::test]
+#[apply(simulated)]
 async fn resent_script_does_not_revive_a_released_reader() {
     let (rig, key) = (Rig::relayed(Kind::any(), 3, &[]).await, unique_key("shared"));
     let (mut client, late) = (rig.proxy.connect().await, &rig.fleet[2]);

@@ -1,6 +1,7 @@
 //! SIGTERM, SIGINT and SIGHUP: requests in flight are completed, and shutdown finishes within the grace period.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use support::{
     Action, ByteClient, Direction, Fault, Kind, Proxy, ProxyOptions, Relay, ScriptedNode, Server, ServerOptions,
@@ -43,7 +44,7 @@ fn nodes() -> [ScriptedNode; 3] {
     [ScriptedNode::start(), ScriptedNode::start(), ScriptedNode::start()]
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn round_in_flight_is_answered_and_its_lock_stays() {
     let nodes = nodes();
     let proxy = slow(Duration::from_millis(500), &[], None, &nodes).await;
@@ -60,7 +61,7 @@ async fn round_in_flight_is_answered_and_its_lock_stays() {
     assert!(nodes.iter().all(|node| node.get("job").as_ref() == Some(&lock.token)));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn drain_refuses_new_locks_but_extends_and_releases() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 3).await;
@@ -89,7 +90,7 @@ async fn drain_refuses_new_locks_but_extends_and_releases() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_that_is_held_outlives_the_proxy() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses())).await;
@@ -105,7 +106,7 @@ async fn a_lock_that_is_held_outlives_the_proxy() {
 
 /// A lock was refused, but one primary still has the attempt's record, because the connection failed before its
 /// deletion was confirmed. The proxy exits only after it has reconnected and the deletion has been answered.
-#[tokio::test]
+#[apply(simulated)]
 async fn pending_withdrawals_are_sent_before_shutdown() {
     let nodes = nodes();
     let relay = Relay::start(nodes[2].address());
@@ -139,7 +140,7 @@ async fn pending_withdrawals_are_sent_before_shutdown() {
     assert!(nodes[..2].iter().all(|node| node.get("job").as_deref() == Some("another's")));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn shutdown_takes_at_most_the_grace_period() {
     let nodes = nodes();
     let proxy = slow(Duration::from_secs(60), &[("shutdown_grace_ms", 300)], None, &nodes).await;
@@ -182,7 +183,7 @@ async fn drain_does_not_wait_for_clients_with_nothing_to_finish() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn holder_of_a_plain_lock_can_release_it_well_into_the_drain() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("shutdown_grace_ms", 600_000)).await;
@@ -198,7 +199,7 @@ async fn holder_of_a_plain_lock_can_release_it_well_into_the_drain() {
 
 /// During shutdown, a client that polls for a lock gets one refusal and is then disconnected, so that it reconnects to
 /// another proxy, which can grant the lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn polling_client_is_refused_once_and_disconnected() {
     let kind = Kind::any();
     let (fleet, upstream) = (shared(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
@@ -222,7 +223,7 @@ async fn polling_client_is_refused_once_and_disconnected() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn drain_grants_adopted_and_pending_locks() {
     let fleet = shared(Kind::any(), 3).await;
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
@@ -245,7 +246,7 @@ async fn drain_grants_adopted_and_pending_locks() {
 
 /// The same signal arriving twice in quick succession must not cut a graceful shutdown short. The `timeout` utility
 /// causes this, because it signals both a process and its group.
-#[tokio::test]
+#[apply(simulated)]
 async fn duplicate_signal_does_not_force_an_immediate_exit() {
     for _ in 0..5 {
         let nodes = nodes();
@@ -262,7 +263,7 @@ async fn duplicate_signal_does_not_force_an_immediate_exit() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn second_signal_ends_the_proxy_at_once() {
     for second in [Proxy::terminate, Proxy::interrupt] {
         let nodes = nodes();

@@ -20,7 +20,7 @@ fn delay_replies(relays: &[Relay], millis: u64) {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn replies_that_are_two_seconds_late_count() {
     let (fleet, relays, proxy) = behind_relays(|options| options).await;
     let mut client = proxy.connect().await;
@@ -38,7 +38,7 @@ async fn replies_that_are_two_seconds_late_count() {
     assert_eq!(proxy.counter("session_lost").await, 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_slow_primary_can_be_reconnected() {
     let (_fleet, relays, proxy) = behind_relays(|options| options).await;
     delay_replies(&relays[..1], 400);
@@ -47,12 +47,12 @@ async fn a_slow_primary_can_be_reconnected() {
     voters(&proxy, 3).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn within_outlasts_an_outage_but_not_a_shutdown() {
     outlasts_an_outage_but_not_a_shutdown("WITHIN").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn wait_outlasts_an_outage_but_not_a_shutdown() {
     outlasts_an_outage_but_not_a_shutdown("WAIT").await;
 }
@@ -94,7 +94,7 @@ async fn a_mass_loss_is_announced_by_late_renewals_and_logged_briefly() {
     ended(&proxy).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_adopted_lock_stays_whole_behind_slower_commands() {
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let (_fleet, relays, proxy) =
@@ -110,7 +110,7 @@ async fn an_adopted_lock_stays_whole_behind_slower_commands() {
     assert!((1..=30_000).contains(&replies[4].integer()), "{replies:?}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_primary_that_is_slower_than_the_node_timeout_is_repaired() {
     let (fleet, relays, proxy) = behind_relays(|options| options).await;
     let mut client = proxy.connect().await;

@@ -22,7 +22,8 @@ mod sharing;
 mod upstream;
 mod wakes;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use support::{ByteClient, Fleet, Kind, Proxy, TIMEOUT, Value, shared, unique_key};
 

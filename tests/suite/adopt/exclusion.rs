@@ -1,13 +1,14 @@
 //! Mutual exclusion of adopted locks, across clients, proxies and ways of locking.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use support::{Direction, Fault, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, shared};
 
 use super::{Front, adopting, digest, lock, release, take};
 use crate::common::{Lock, PROXY, granted, no_primary_holds, relays, voters};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_lock_is_on_the_primaries_and_outlasts_its_shadow() {
     for &kind in Kind::all() {
         let Front { primaries, upstream, proxy } = Front::start(kind).await;
@@ -27,7 +28,7 @@ async fn the_lock_is_on_the_primaries_and_outlasts_its_shadow() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rlock_and_adopted_locks_exclude_each_other() {
     let Front { primaries, proxy, upstream: _upstream } = Front::start(Kind::any()).await;
     let key = lock();
@@ -52,7 +53,7 @@ async fn rlock_and_adopted_locks_exclude_each_other() {
 
 /// A key that is not a string, as Redisson's locks and the proxy's shared locks are, counts as a held lock, and `GET`
 /// fails with `WRONGTYPE`.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_key_of_another_type_is_taken_and_has_no_value() {
     let Front { primaries, proxy, upstream: _upstream } = Front::start(Kind::any()).await;
     let key = lock();
@@ -73,7 +74,7 @@ async fn a_key_of_another_type_is_taken_and_has_no_value() {
     assert_eq!(primaries.holding(&key).await, 3);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_shared_lock_is_held_until_its_last_holder_leaves() {
     let Front { proxy, upstream: _upstream, .. } = Front::start(Kind::any()).await;
     let key = lock();
@@ -91,7 +92,7 @@ async fn a_shared_lock_is_held_until_its_last_holder_leaves() {
 
 /// Lock libraries request a TTL of 60 s by default, which is exactly the proxy's default `max_ttl_ms`, so it must be
 /// accepted.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_can_be_requested_for_the_full_max_ttl() {
     let Front { proxy, upstream: _upstream, .. } = Front::start(Kind::any()).await;
     let key = lock();
@@ -104,7 +105,7 @@ async fn a_lock_can_be_requested_for_the_full_max_ttl() {
     );
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_lasts_as_long_as_reported_to_its_client() {
     let Front { proxy, upstream: _upstream, .. } = Front::start(Kind::any()).await;
     for _ in 0..3 {

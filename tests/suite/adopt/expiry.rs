@@ -8,7 +8,7 @@ use support::{Direction, Fault, Fleet, Kind, Relay, Value};
 use super::{Front, RELEASE, adopting, lock, take};
 use crate::common::{relays, start};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn pttl_never_exceeds_the_ttl() {
     let front = Front::start(Kind::any()).await;
     for _ in 0..50 {
@@ -19,7 +19,7 @@ async fn pttl_never_exceeds_the_ttl() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_slow_pttl_does_not_show_the_margin_of_a_slow_take() {
     let fleet = Fleet::start(Kind::any(), 2).await;
     let relay = Relay::start(fleet[0].address());
@@ -37,7 +37,7 @@ async fn a_slow_pttl_does_not_show_the_margin_of_a_slow_take() {
     assert!((1..=50_000).contains(&left), "{left}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_that_meets_the_expiry_is_no_error() {
     let front = Front::start(Kind::any()).await;
     let mut client = front.proxy.connect().await;
@@ -55,7 +55,7 @@ async fn a_release_that_meets_the_expiry_is_no_error() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn slow_replies_prolong_no_record_beyond_another_proxys_quarantine() {
     /// `max_ttl_ms`, its drift, and the delay for which every proxy allows.
     const SHORTEST_QUARANTINE: i64 = 30_000 + 302 + 500;

@@ -13,7 +13,7 @@ async fn own(kind: Kind) -> (Fleet, Server, Proxy) {
     (fleet, upstream, proxy)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn adopted_locks_live_through_the_death_of_a_primary() {
     for &kind in Kind::all() {
         for dead in 0..3 {
@@ -33,7 +33,7 @@ async fn adopted_locks_live_through_the_death_of_a_primary() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn adopted_locks_are_extended_where_memory_is_exhausted() {
     for &kind in Kind::all() {
         let (mut fleet, _upstream, proxy) = own(kind).await;
@@ -56,7 +56,7 @@ async fn adopted_locks_are_extended_where_memory_is_exhausted() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lock_code_gets_tryagain_without_a_quorum() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     // A renewal or a release fails only once no lock can be alive.
@@ -80,7 +80,7 @@ async fn lock_code_gets_tryagain_without_a_quorum() {
     assert_eq!(proxy.counter("adopted_noquorum").await, 6);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn adopted_locks_work_while_the_upstream_is_down() {
     let (_fleet, mut upstream, proxy) = own(Kind::any()).await;
     let key = lock();
@@ -109,7 +109,7 @@ async fn abandoned(fleet: &Fleet, records: [Option<String>; 3]) -> String {
     key
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_proposal_of_a_dead_proxy_is_finished_or_dropped() {
     const RELEASED: u32 = 0xfff_ffff;
     let (promised, renewed, released) = ([0, 1, 2], [2, 2, 2], [RELEASED, 2, 2]);
@@ -131,7 +131,7 @@ async fn the_proposal_of_a_dead_proxy_is_finished_or_dropped() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn attempts_with_equal_values_do_not_add_up() {
     let Front { primaries, proxy, upstream: _upstream } = Front::start(Kind::any()).await;
     let [first, second] = [1, 2].map(|grant| Some(record(grant, [0; 3])));
@@ -149,7 +149,7 @@ async fn attempts_with_equal_values_do_not_add_up() {
     assert_eq!(primaries.get(&key).await, [None, None, second]);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_refill_does_not_bring_a_released_lock_back() {
     let ((fleet, _upstream, proxy), key) = (with_long_locks(Kind::any()).await, lock());
     // The release has missed the last primary, and its proxy has died.
@@ -170,7 +170,7 @@ async fn a_refill_does_not_bring_a_released_lock_back() {
 /// A primary loses its data while an adopted lock is held, and one of the other primaries lacks that lock. The refill
 /// must not wait for the others to agree on it. The lock can be renewed indefinitely, so waiting might leave the
 /// primary quarantined for the whole `max_ttl_ms` of a day.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_held_lock_that_a_source_lacks_delays_no_refill() {
     let (fleet, upstream) =
         (Fleet::start(Kind::any(), 5).await, Server::start(Kind::any(), ServerOptions::default()).await);
@@ -199,7 +199,7 @@ async fn refill(server: &Server, proxy: &Proxy, refills: u64) {
     voters(proxy, proxy.command(&["RPRIMARIES"]).await.items().len()).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_watch_sees_a_lock_that_has_expired_since() {
     let (Front { primaries, proxy, upstream: _upstream }, key) = (Front::start(Kind::any()).await, lock());
     let mut watcher = proxy.connect().await;

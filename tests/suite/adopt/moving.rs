@@ -142,7 +142,7 @@ async fn locks_move_at_their_release_once_every_proxy_has_the_pattern() {
     assert_eq!(release(&last, "lock:leader", "you").await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_transaction_that_the_switch_interrupts_ends_on_the_upstream() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(pending(&fleet)).await;

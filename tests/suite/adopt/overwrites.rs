@@ -5,7 +5,7 @@ use support::{Kind, Value};
 use super::{Front, adopting, lock, take};
 use crate::common::start;
 
-#[tokio::test]
+#[apply(simulated)]
 async fn overwrites_are_counted_and_logged_once() {
     let front = Front::start(Kind::any()).await;
     let (key, mut client) = (lock(), front.proxy.connect().await);
@@ -21,7 +21,7 @@ async fn overwrites_are_counted_and_logged_once() {
     assert!(matches!(warnings[..], [line] if line.contains(&key)), "{log}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_setting_protects_the_holder() {
     let front = Front::start(Kind::any()).await;
     let proxy = start(adopting(front.primaries.addresses(), &front.upstream).set("adopt_overwrite", false)).await;

@@ -5,7 +5,7 @@ use support::{Kind, Value, eventually};
 use super::{RELEASE, adopting, lock, pattern_for, take, with_long_locks};
 use crate::common::{ended, patient, start};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_script_that_was_loaded_through_one_proxy_works_through_another() {
     let (fleet, upstream, first) = with_long_locks(Kind::any()).await;
     let early = first.command(&["SCRIPT", "LOAD", RELEASE]).await.text();
@@ -29,7 +29,7 @@ async fn a_script_that_was_loaded_through_one_proxy_works_through_another() {
     assert_eq!(first.counter("adopt_differing_proxies").await, 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_proxy_without_the_pattern_is_reported_while_it_runs() {
     let (fleet, upstream, old) = with_long_locks(Kind::any()).await;
     let _locks_only = start(patient(fleet.addresses())).await;

@@ -35,7 +35,7 @@ async fn vanishes(upstream: &Server, key: &str) {
     eventually(async || !upstream.exists(key).await, "the shadow to be deleted").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_shadow_excludes_direct_clients_for_as_long_as_its_lock() {
     for &kind in Kind::all() {
         let fleet = Fleet::start(kind, 4).await;
@@ -64,7 +64,7 @@ async fn a_shadow_excludes_direct_clients_for_as_long_as_its_lock() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_on_the_upstream_ends_there() {
     const UNDECLARED: &str =
         "--!df flags=allow-undeclared-keys\nreturn redis.call('set', 'lock:' .. ARGV[1], 'direct', 'NX', 'PX', 50000)";
@@ -88,7 +88,7 @@ async fn a_lock_on_the_upstream_ends_there() {
     assert!(proxy.command(&["EVAL", UNDECLARED, "0", "built"]).await.is_null());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_renewal_restores_a_lost_shadow_and_a_stale_one_refuses_no_proxy() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
@@ -102,7 +102,7 @@ async fn a_renewal_restores_a_lost_shadow_and_a_stale_one_refuses_no_proxy() {
     assert_eq!(take(&proxy, "lock:b", "me").await, Value::ok());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_crowd_of_direct_and_proxied_clients_loses_no_update() {
     const ROUNDS: i64 = 40;
     let fleet = Fleet::start(Kind::any(), 4).await;
@@ -126,7 +126,7 @@ async fn a_crowd_of_direct_and_proxied_clients_loses_no_update() {
     vanishes(&fleet[3], "lock:total").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_holder_may_use_any_proxy_while_the_pattern_is_added_and_removed() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let mut proxies = [start(lacking(&fleet)).await, start(lacking(&fleet)).await];
@@ -159,7 +159,7 @@ async fn a_holder_may_use_any_proxy_while_the_pattern_is_added_and_removed() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_proxy_without_the_pattern_may_restart_during_the_move() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let (old, proxy) = (start(lacking(&fleet)).await, start(adopting(&fleet)).await);
@@ -177,7 +177,7 @@ async fn a_proxy_without_the_pattern_may_restart_during_the_move() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_script_may_get_its_commands_as_arguments() {
     const CALL: &str = "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
     let fleet = Fleet::start(Kind::any(), 4).await;
@@ -196,7 +196,7 @@ async fn a_script_may_get_its_commands_as_arguments() {
     assert!(!takes_directly(&fleet[3], "lock:b").await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_upstream_that_is_a_primary_is_refused_under_any_name() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let alias = support::Relay::start(fleet[0].address());
@@ -207,7 +207,7 @@ async fn an_upstream_that_is_a_primary_is_refused_under_any_name() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_upstream_that_was_a_primary_or_has_a_prefix_is_served() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let alias = support::Relay::start(fleet[0].address());
@@ -222,7 +222,7 @@ async fn an_upstream_that_was_a_primary_or_has_a_prefix_is_served() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_proxy_of_another_upstream_keeps_no_lock_from_the_primaries() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     let _other = start(lacking(&fleet).set("upstream", fleet[4].address())).await;
@@ -249,7 +249,7 @@ async fn a_lock_without_an_expiry_stays_on_the_upstream() {
     assert_eq!(proxy.command(&["SETNX", "lock:a", "you"]).await, Value::Integer(0));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_second_database_locks_on_the_upstream_while_the_first_uses_the_pattern() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let options = adopting(&fleet).set("adopt", "lock:*,job:*").set("max_ttl_ms", 3_000);
@@ -282,7 +282,7 @@ async fn a_second_database_locks_on_the_upstream_while_the_first_uses_the_patter
     eventually(is_adopted, "the claim to end").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn of_two_databases_that_claim_a_pattern_at_once_one_gets_the_primaries() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxies = [start(adopting(&fleet)).await, start(adopting(&fleet)).await];
@@ -294,7 +294,7 @@ async fn of_two_databases_that_claim_a_pattern_at_once_one_gets_the_primaries() 
     assert_eq!(proxies[0].counter("rlock_granted").await + proxies[1].counter("rlock_granted").await, 1);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn pollers_whose_attempts_renew_a_lock_share_its_entry() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
@@ -314,7 +314,7 @@ async fn pollers_whose_attempts_renew_a_lock_share_its_entry() {
     vanishes(&fleet[3], "lock:a").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_direct_clients_expiry_on_a_shadow_ends_no_entry() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
@@ -338,7 +338,7 @@ async fn a_direct_clients_expiry_on_a_shadow_ends_no_entry() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_long_pipeline_is_no_silence_of_the_upstream() {
     const LOCKS: usize = 3_000;
     let fleet = Fleet::start(Kind::any(), 4).await;
@@ -353,7 +353,7 @@ async fn a_long_pipeline_is_no_silence_of_the_upstream() {
     assert_eq!(proxy.counter("adopted_without_shadow").await, 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_in_both_places_is_renewed_in_neither() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
@@ -366,7 +366,7 @@ async fn a_lock_in_both_places_is_renewed_in_neither() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn without_shadows_the_upstream_gets_no_command() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet).set("adopt_shadows", false)).await;
@@ -399,7 +399,7 @@ async fn locks_stay_held_through_an_upgrade_from_the_previous_release() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn no_lock_begins_on_the_upstream_beside_a_proxy_without_shadows() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let (blind, _lacking) = (start(adopting(&fleet).set("adopt_shadows", false)).await, start(lacking(&fleet)).await);

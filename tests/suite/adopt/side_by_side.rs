@@ -67,7 +67,7 @@ async fn extend(proxy: &Proxy, key: &str) -> Vec<Value> {
     answers
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_concurrent_with_extensions_ends_the_lock() {
     for (kind, reachable) in all_and_two() {
         let pair = Pair::start(kind, reachable).await;
@@ -91,7 +91,7 @@ async fn a_release_concurrent_with_extensions_ends_the_lock() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn extensions_by_one_value_at_the_same_time_all_succeed() {
     for (kind, reachable) in all_and_two() {
         let pair = Pair::start(kind, reachable).await;
@@ -110,7 +110,7 @@ async fn extensions_by_one_value_at_the_same_time_all_succeed() {
 
 /// An extension reaches one primary, but a release gets to the others first. The proxy must delete the extended record.
 /// Otherwise, once another primary is unreachable, that record would block the next holder until it expires.
-#[tokio::test]
+#[apply(simulated)]
 async fn records_of_a_failed_extension_are_deleted() {
     const VALUE: &str = "the-holders-value";
 

@@ -61,7 +61,7 @@ impl Stage {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn commands_are_answered_after_a_stall_of_the_majority() {
     let mut stage = Stage::start().await;
     let mut keys = Vec::new();
@@ -84,7 +84,7 @@ async fn commands_are_answered_after_a_stall_of_the_majority() {
     assert_eq!(join_all(clients.iter_mut().map(ByteClient::read_reply)).await, vec![Value::Integer(1); 16]);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn late_replies_count() {
     let stage = Stage::start().await;
     let keys = [lock(), stage.taken(&stage.other).await];
@@ -99,7 +99,7 @@ async fn late_replies_count() {
     .await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn renewals_and_releases_outlast_an_outage_but_not_a_shutdown() {
     let stage = Stage::start().await;
     let [renewed, abandoned] = [stage.taken(&stage.proxy).await, stage.taken(&stage.proxy).await];
@@ -124,7 +124,7 @@ async fn renewals_and_releases_outlast_an_outage_but_not_a_shutdown() {
     ended(&stage.proxy).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_late_release_never_touches_a_later_grant() {
     let stage = Stage::start().await;
     let keys = [stage.taken(&stage.proxy).await, stage.taken(&stage.proxy).await, stage.taken(&stage.other).await];
@@ -147,7 +147,7 @@ async fn a_late_release_never_touches_a_later_grant() {
 }
 
 /// The outage is shorter than the time for retries under contention, and the proxy has seen neither holder.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_delayed_del_ends_the_lock_that_was_held_when_it_arrived() {
     let stage = Stage::start().await;
     let hand_over = async |key: &str| {
@@ -176,7 +176,7 @@ async fn a_delayed_del_ends_the_lock_that_was_held_when_it_arrived() {
 }
 
 /// Only the second lock of each pair changes hands, with the same value. The connection's own take must not vouch for it.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_behind_a_data_command_ends_only_an_older_grant() {
     let mut stage = Stage::start().await;
     let mut keys = Vec::new();
@@ -214,7 +214,7 @@ async fn a_release_behind_a_data_command_ends_only_an_older_grant() {
     assert_eq!(replies[6], Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_delayed_take_that_renews_shortens_no_later_grant() {
     let stage = Stage::start().await;
     let [longer, equal] = [lock(), lock()];
@@ -237,7 +237,7 @@ async fn a_delayed_take_that_renews_shortens_no_later_grant() {
 }
 
 /// The client gives up on a renewal in a frozen proxy, and gets a longer ttl for the same value from another.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_delayed_renewal_shortens_no_later_grant_or_renewal() {
     const SHORTEN: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], 5000)";
     let stage = Stage::start().await;
@@ -265,7 +265,7 @@ async fn a_delayed_renewal_shortens_no_later_grant_or_renewal() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_renewal_behind_a_blocked_command_shortens_no_later_one() {
     const SHORTEN: &str = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], 5000)";
     let stage = Stage::start().await;
@@ -292,7 +292,7 @@ async fn a_renewal_behind_a_blocked_command_shortens_no_later_one() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_delayed_take_that_renews_prolongs_a_later_grant() {
     const TAKE: &str =
         "local took = redis.call('setnx', KEYS[1], 'me') redis.call('pexpire', KEYS[1], 50000) return took";
@@ -308,7 +308,7 @@ async fn a_delayed_take_that_renews_prolongs_a_later_grant() {
     assert!(stage.other.command(&["PTTL", &key]).await.integer() > 21_000);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_delayed_release_spares_a_later_grant_whose_granter_has_gone() {
     let stage = Stage::start().await;
     let key = stage.taken(&stage.proxy).await;
@@ -326,7 +326,7 @@ async fn a_delayed_release_spares_a_later_grant_whose_granter_has_gone() {
     assert!(take(&stage.proxy, &key, "third").await.is_null());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_delayed_del_spares_a_holder_that_has_overwritten_the_lock() {
     let stage = Stage::start().await;
     let key = stage.taken(&stage.other).await;
@@ -340,7 +340,7 @@ async fn a_delayed_del_spares_a_holder_that_has_overwritten_the_lock() {
     assert_eq!(stage.other.command(&["GET", &key]).await, Value::bulk("you"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_delayed_del_ends_a_lock_whose_value_had_changed_before() {
     let stage = Stage::start().await;
     let keys = [stage.taken(&stage.other).await, stage.taken(&stage.proxy).await];
@@ -361,7 +361,7 @@ async fn a_delayed_del_ends_a_lock_whose_value_had_changed_before() {
     assert_eq!(client.read_replies(5).await[1..], [one(), one(), Value::ok(), one()]);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_renewer_vouches_for_a_grant_whose_granter_has_gone() {
     let stage = Stage::start().await;
     let options = ProxyOptions::new(&stage.fleet.addresses()[..3]).set("upstream", stage.fleet[3].address());
@@ -386,7 +386,7 @@ async fn a_renewer_vouches_for_a_grant_whose_granter_has_gone() {
     assert_eq!(client.read_replies(3).await[1..], [Value::Integer(1), Value::Integer(1)]);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_that_follows_a_reply_after_a_freeze_is_in_time() {
     let stage = Stage::start().await;
     let mut client = stage.proxy.connect().await;
@@ -403,7 +403,7 @@ async fn a_release_that_follows_a_reply_after_a_freeze_is_in_time() {
     assert_eq!(client.call(&["DEL", &key]).await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_behind_a_full_window_of_a_frozen_proxy_spares_a_later_grant() {
     let stage = Stage::start().await;
     let key = stage.taken(&stage.proxy).await;
@@ -425,7 +425,7 @@ async fn a_release_behind_a_full_window_of_a_frozen_proxy_spares_a_later_grant()
     assert!(take(&stage.other, &key, "third").await.is_null());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_set_that_follows_its_release_is_not_taken_for_a_holder() {
     let mut stage = Stage::start().await;
     let key = lock();
@@ -441,7 +441,7 @@ async fn a_set_that_follows_its_release_is_not_taken_for_a_holder() {
     assert!(stage.other.command(&["GET", &key]).await.is_null());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_that_waits_survives_a_renewal_and_its_granters_exit() {
     let stage = Stage::start().await;
     let keys = [stage.taken(&stage.proxy).await, stage.taken(&stage.other).await, stage.taken(&stage.other).await];
@@ -463,7 +463,7 @@ async fn a_release_that_waits_survives_a_renewal_and_its_granters_exit() {
     assert_eq!(client.read_replies(2).await[1], Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_pipeline_changes_the_lock_that_it_took_during_a_stall() {
     let mut stage = Stage::start().await;
     let key = lock();
@@ -476,7 +476,7 @@ async fn a_pipeline_changes_the_lock_that_it_took_during_a_stall() {
     assert_eq!(client.read_replies(3).await, vec![Value::Integer(1); 3]);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_after_a_failed_acquisition_does_not_wait() {
     let stage = Stage::start().await;
     let key = stage.taken(&stage.other).await;
@@ -492,7 +492,7 @@ async fn a_release_after_a_failed_acquisition_does_not_wait() {
     assert_eq!(holder.read_reply().await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn in_a_long_outage_a_release_yields_to_later_commands_and_goes_on() {
     let stage = Stage::start().await;
     let [own, renewed, alone] =
@@ -526,7 +526,7 @@ async fn in_a_long_outage_a_release_yields_to_later_commands_and_goes_on() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_change_whose_votes_are_lost_takes_effect_once() {
     const APPEND: &str = "return redis.call('set', KEYS[1], redis.call('get', KEYS[1]) .. '+more', 'px', 40000)";
     let stage = Stage::start().await;
@@ -548,7 +548,7 @@ async fn a_change_whose_votes_are_lost_takes_effect_once() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_record_that_another_proxy_has_changed_is_read_again() {
     let stage = Stage::start().await;
     let key = stage.taken(&stage.proxy).await;
@@ -560,7 +560,7 @@ async fn a_record_that_another_proxy_has_changed_is_read_again() {
     no_primary_holds(&stage.fleet, &key).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_delayed_del_ends_a_lock_with_a_long_name_and_value() {
     let stage = Stage::start().await;
     let long = "x".repeat(4_000);
@@ -577,7 +577,7 @@ async fn a_delayed_del_ends_a_lock_with_a_long_name_and_value() {
 }
 
 /// Its client may have given up, and the lock then stays until it expires.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_freeze_during_a_take_does_not_widen_the_margin() {
     let stage = Stage::start().await;
     // A pattern's first lock reads its flags, whose replies would be held back too.

@@ -94,7 +94,7 @@ async fn transactions_are_answered_as_one_server_would() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn unsupported_transactions_are_not_partly_run() {
     let (front, key) = (Front::start(Kind::any()).await, lock());
     assert_eq!(take(&front.proxy, &key, "me").await, Value::ok());
@@ -118,7 +118,7 @@ async fn unsupported_transactions_are_not_partly_run() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn no_kind_of_transaction_with_data_gives_a_lock_a_new_holder() {
     const HAND_OVER: &str = "if redis.call('get', KEYS[1]) == 'for:' .. ARGV[1] then \
         return redis.call('set', KEYS[1], ARGV[1], 'EX', 50) end";
@@ -156,7 +156,7 @@ async fn no_kind_of_transaction_with_data_gives_a_lock_a_new_holder() {
 }
 
 /// Its other commands would run before the lock is taken, and could miss the previous holder's writes.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_transaction_cannot_take_a_lock_and_use_data() {
     let (front, key) = (Front::start(Kind::any()).await, lock());
     for commands in ["SET K me NX EX 50; INCR D", "INCR D; SETNX K me; EXPIRE K 50", "DEL L; INCR D; SETEX K 50 me"] {
@@ -169,7 +169,7 @@ async fn a_transaction_cannot_take_a_lock_and_use_data() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_watched_lock_is_released_while_the_upstream_is_down() {
     let (mut front, key) = (Front::start(Kind::any()).await, lock());
     assert_eq!(take(&front.proxy, &key, "me").await, Value::ok());
@@ -178,7 +178,7 @@ async fn a_watched_lock_is_released_while_the_upstream_is_down() {
     assert_eq!(replies.last(), Some(&Value::Array(vec![Value::Integer(1)])));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_watched_transaction_publishes_only_if_it_runs() {
     let (front, key) = (Front::start(Kind::any()).await, lock());
     let mut listener = front.upstream.connect().await;

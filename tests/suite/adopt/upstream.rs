@@ -12,7 +12,7 @@ async fn options(upstream: &Server) -> ProxyOptions {
     adopting(shared(Kind::any(), 3).await.addresses(), upstream)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_database_can_be_selected_without_the_upstream() {
     let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let proxy = start(options(&upstream).await).await;
@@ -31,7 +31,7 @@ async fn a_database_can_be_selected_without_the_upstream() {
     assert_eq!(direct.call(&["GET", "data"]).await, Value::bulk("1"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_hung_upstream_holds_back_no_renewal_and_a_stalled_one_fails_no_command() {
     let check = async |sharing: bool| {
         let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
@@ -69,7 +69,7 @@ async fn a_hung_upstream_holds_back_no_renewal_and_a_stalled_one_fails_no_comman
 }
 
 /// A write that a release has overtaken could arrive after those of the next holder.
-#[tokio::test]
+#[apply(simulated)]
 async fn by_default_only_ping_is_answered_for_a_hung_upstream() {
     let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let (proxy, key) = (start(options(&upstream).await).await, lock());

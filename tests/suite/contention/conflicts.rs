@@ -18,7 +18,7 @@ async fn standby(proxy: &Proxy, form: &str, other: &Proxy) -> [Contender; 2] {
     both
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_waiting_rmlock_leaves_its_free_key_to_others() {
     let mut sites = one_site().await;
     sites.add_proxies(PROXY, 2, patiently).await;
@@ -31,7 +31,7 @@ async fn a_waiting_rmlock_leaves_its_free_key_to_others() {
 }
 
 /// Each of them needs another held key. One turn after another would outlast the wait for the key that they share.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_crowd_of_waiting_rmlocks_leaves_its_free_key_to_others() {
     const CROWD: usize = 60;
     let mut sites = one_site().await;
@@ -58,7 +58,7 @@ async fn a_crowd_of_waiting_rmlocks_leaves_its_free_key_to_others() {
 }
 
 /// Each attempt would block the free key for a round trip, and a stream of them would pass for holders.
-#[tokio::test]
+#[apply(simulated)]
 async fn refused_rmlocks_stop_writing_to_their_free_key() {
     let mut sites = one_site().await;
     // Over several links, the refusal may arrive before the free key's write is sent, which is then skipped.
@@ -84,7 +84,7 @@ async fn refused_rmlocks_stop_writing_to_their_free_key() {
     granted(&ask("last").await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn sets_in_different_databases_have_their_own_queues() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let in_database = |database| patient(fleet.iter().map(|it| format!("redis://{}/{database}", it.address())));
@@ -95,7 +95,7 @@ async fn sets_in_different_databases_have_their_own_queues() {
     Contender::holder(&production, PLAIN, "job").await.release().await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn waiters_that_ask_together_get_all_permits() {
     let mut sites = one_site().await;
     sites.add_proxies(PROXY, 2, patiently).await;
@@ -107,7 +107,7 @@ async fn waiters_that_ask_together_get_all_permits() {
     assert_eq!(join_all((0..40).map(&take)).await.into_iter().collect::<BTreeSet<_>>().len(), 40);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn idle_waiters_share_their_polls_and_notices() {
     const LOCKS: u64 = 100;
     let fleet = Fleet::start(Kind::any(), 3).await;

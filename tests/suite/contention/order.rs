@@ -37,7 +37,7 @@ async fn assert_served_in_order(holder: Contender, waiters: Vec<Contender>, key:
     assert!(served.borrow().is_sorted(), "{key}: {:?}", served.borrow());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn waiters_of_every_kind_are_served_in_order() {
     let sites = sites(3).await;
     let serve = async |key, forms: [&str; 7]| {
@@ -90,7 +90,7 @@ async fn a_new_job_does_not_read_ahead_of_a_waiting_writer() {
     assert_served_in_order(holder, vec![writer, reader], "job").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_killed_proxy_does_not_stop_the_queue() {
     let sites = sites(3).await;
     let holder = Contender::holder(&sites.proxies[0], PLAIN, "job").await;

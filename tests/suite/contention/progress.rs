@@ -82,12 +82,12 @@ async fn no_waiter_starves_if_one_proxy_cannot_subscribe() {
     assert_no_waiter_starves_with(["-subscribe", "+subscribe"]).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn no_waiter_starves_if_no_proxy_can_publish() {
     assert_no_waiter_starves_with(["-publish"; 2]).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn no_waiter_starves_if_no_proxy_can_subscribe() {
     assert_no_waiter_starves_with(["-subscribe"; 2]).await;
 }
@@ -111,7 +111,7 @@ async fn a_wait_is_granted_with_a_round_trip_of_a_second() {
     assert!(locked.status.success(), "{locked:?}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_waiter_whose_ttl_is_below_the_round_trip_fails_alone() {
     let sites = sites(2).await;
     let proxies = &sites.proxies;
@@ -158,12 +158,12 @@ async fn assert_repaired_among_rivals(rival_sites: [usize; 4]) {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rivals_at_the_holders_proxy_do_not_prevent_a_repair() {
     assert_repaired_among_rivals([0; 4]).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rivals_at_other_proxies_do_not_prevent_a_repair() {
     assert_repaired_among_rivals([1, 2, 1, 2]).await;
 }

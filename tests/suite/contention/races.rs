@@ -40,13 +40,13 @@ async fn adopting_sites() -> (Sites, Server) {
     (sites, upstream)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn every_kind_has_one_winner() {
     let (sites, _upstream) = adopting_sites().await;
     race_every_kind(&sites).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn every_kind_has_one_winner_with_a_dead_primary() {
     let (mut sites, _upstream) = adopting_sites().await;
     sites.fleet[0].kill();
@@ -86,7 +86,7 @@ async fn a_refused_job_withdraws_its_record_before_it_exits() {
     assert_eq!(sites.fleet[2].get("job").await, None);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn configured_attempts_are_a_limit() {
     let mut sites = sites(0).await;
     sites.add_proxies(PROXY, 3, |options| patiently(options).set("attempts", 1)).await;

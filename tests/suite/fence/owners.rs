@@ -7,7 +7,7 @@ use crate::common::{
     LONGEST_TTL, Lock, Rig, SharedRig, a_quorum_holds, every_primary_holds, occupy, patient, settled, start,
 };
 
-#[tokio::test]
+#[apply(simulated)]
 async fn take_over_through_any_proxy_has_a_larger_number() {
     for (&kind, count) in Kind::all().iter().flat_map(|kind| [(kind, 3), (kind, 5)]) {
         let fleet = shared(kind, count).await;
@@ -34,7 +34,7 @@ async fn take_over_through_any_proxy_has_a_larger_number() {
 
 /// A fencing number belongs to one grant, not to the lock: an `OWNER` request that takes over its own lock gets a
 /// number exactly if it specifies FENCE, whether or not the previous grant had one.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_take_over_gets_a_fencing_number_on_request() {
     for &kind in Kind::all() {
         let SharedRig { proxy, .. } = Rig::shared(kind, 3).await;
@@ -51,7 +51,7 @@ async fn a_take_over_gets_a_fencing_number_on_request() {
 /// An `OWNER` requests its lock again. Its previous grant remains on two of five primaries, two are free, and another
 /// client holds the fifth. The two free primaries and the two with the previous grant do not accept the same fencing
 /// number at first, so a second round trip is needed for a quorum to accept one.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_partial_take_over_has_a_number_that_a_quorum_accepted() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 5).await;
@@ -85,7 +85,7 @@ async fn a_partial_take_over_has_a_number_that_a_quorum_accepted() {
 
 /// A refused client gets no fencing number, and does not raise the fencing counter that the holder's next grant must
 /// exceed.
-#[tokio::test]
+#[apply(simulated)]
 async fn refused_client_takes_no_fence_number() {
     for &kind in Kind::all() {
         let SharedRig { fleet, proxy, .. } = Rig::shared(kind, 3).await;

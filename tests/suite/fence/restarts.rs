@@ -14,7 +14,7 @@ async fn forget_scripts(fleet: &Fleet, count: usize) {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn script_flush_is_unnoticed_by_clients() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[("probe_interval_ms", 60_000)]).await;
@@ -55,7 +55,7 @@ async fn passes_promptly(proxy: &Proxy, key: &str, last: &mut u64, what: &str) {
 
 /// Each primary in turn is killed and restarts with its data. Fencing numbers still increase, although a majority of
 /// the primaries have each missed some grants.
-#[tokio::test]
+#[apply(simulated)]
 async fn restart_with_counters_is_unnoticed_by_clients() {
     for kind in Kind::all_with(Feature::AppendOnlyFile) {
         let mut fleet = Fleet::start_with(kind, 3, persistent(kind)).await;
@@ -86,7 +86,7 @@ async fn restart_with_counters_is_unnoticed_by_clients() {
 }
 
 /// A newly started proxy knows earlier fencing numbers only from the counters on the primaries.
-#[tokio::test]
+#[apply(simulated)]
 async fn restarted_proxy_continues_the_fence_counters() {
     for &kind in Kind::all() {
         let fleet = support::shared(kind, 3).await;
@@ -103,7 +103,7 @@ async fn restarted_proxy_continues_the_fence_counters() {
 }
 
 /// FENCE can be combined with SESSION, OWNER and WAIT. A waiter gets a larger number than the previous holder.
-#[tokio::test]
+#[apply(simulated)]
 async fn wait_and_session_locks_have_fence_numbers_too() {
     for &kind in Kind::all() {
         let proxy = &Rig::shared(kind, 3).await.proxy;

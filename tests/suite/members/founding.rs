@@ -14,7 +14,7 @@ fn accepted(generation: u64, mut names: Vec<String>) -> String {
     format!("1 {generation} 5.00000000000000ab 5.00000000000000ab 1 {generation} {}", names.join(" "))
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn founding_deletes_earlier_promises() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     // Nothing in its content shows that this one is stale.

@@ -26,7 +26,7 @@ async fn is_left_out(fleet: &Fleet, proxy: &Proxy) {
     assert!(why.iter().any(|(address, reason)| *address == fleet[1].address() && reason.contains("not configured")));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_second_list_grants_nothing_beside_the_first() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     let first = proxy(&fleet, &[0, 1, 2]).await;
@@ -42,7 +42,7 @@ async fn a_second_list_grants_nothing_beside_the_first() {
 
 /// Two proxies are configured with lists of primaries that have only one in common, which is down when the second proxy
 /// starts. That proxy must not found a set of its own.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_second_list_waits_for_the_shared_primary() {
     let mut fleet = Fleet::start(Kind::any(), 5).await;
     let first = proxy(&fleet, &[0, 1, 2]).await;
@@ -59,7 +59,7 @@ async fn a_second_list_waits_for_the_shared_primary() {
     is_left_out(&fleet, &second).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn proxies_may_know_the_primaries_by_different_names() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let direct = proxy(&fleet, &[0, 1, 2]).await;

@@ -78,7 +78,7 @@ async fn one_of_two_conflicting_changes_yields() {
     granted(&lock(&proxy).await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_set_without_records_outlives_a_lost_majority() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     begun(&fleet, &[0, 1, 2]).await;
@@ -122,7 +122,7 @@ async fn one_command_begins_a_set_that_has_lost_too_much() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_new_set_with_several_links_waits_for_no_probe() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     for set in 0..10 {

@@ -33,7 +33,7 @@ async fn a_job_raises_it_only_when_told_to_and_says_so() {
     proxy.wait_for_log(RAISED).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_default_is_not_written_after_a_data_loss() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     drop(proxy(&fleet, &[0, 1, 2]).await);
@@ -46,7 +46,7 @@ async fn a_default_is_not_written_after_a_data_loss() {
     assert!(refusal.contains("to 2000 milliseconds; renew a shorter lock, or raise max_ttl_ms"), "{refusal}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_request_from_before_the_first_connection_cannot_exceed_it() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     drop(proxy(&fleet, &[0, 1, 2]).await);

@@ -108,7 +108,7 @@ async fn the_command_starts_a_set_without_a_dead_primary() {
     granted(&lock(&proxy).await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn at_once_says_that_it_came_too_late() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let first = Proxy::start(PROXY, waiting(&fleet)).await;
@@ -130,7 +130,7 @@ async fn at_once_says_that_it_came_too_late() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_restarted_proxy_continues_the_wait() {
     let left_ms = async |proxy: &Proxy| {
         let primaries = proxy.command(&["RPRIMARIES"]).await;

@@ -10,7 +10,7 @@ use crate::common::{LONGEST_TTL, PROXY, every_primary_holds, granted, outlive, r
 /// The smallest allowed `max_ttl_ms`, so that a quarantine ends within a test.
 const SHORT_TTL: &str = "1000";
 
-#[tokio::test]
+#[apply(simulated)]
 async fn quarantine_ends_when_every_lost_lock_has_expired() {
     for &kind in Kind::all() {
         let mut fleet = Fleet::start(kind, 3).await;
@@ -31,7 +31,7 @@ async fn quarantine_ends_when_every_lost_lock_has_expired() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn quarantined_primary_gets_everything_and_has_no_vote() {
     for &kind in Kind::all() {
         let mut fleet = Fleet::start(kind, 3).await;
@@ -56,7 +56,7 @@ async fn quarantined_primary_gets_everything_and_has_no_vote() {
 }
 
 /// When the proxy renews a session lock, it also restores the lock's record on a primary that has lost its data.
-#[tokio::test]
+#[apply(simulated)]
 async fn session_renewal_restores_a_record_on_a_quarantined_primary() {
     for &kind in Kind::all() {
         let mut fleet = Fleet::start(kind, 3).await;
@@ -76,7 +76,7 @@ async fn session_renewal_restores_a_record_on_a_quarantined_primary() {
 }
 
 /// REXTEND restores a lock's record on a primary that lost it in a flush.
-#[tokio::test]
+#[apply(simulated)]
 async fn rextend_restores_a_record_on_a_quarantined_primary() {
     for &kind in Kind::all() {
         let mut fleet = Fleet::start(kind, 3).await;
@@ -98,7 +98,7 @@ async fn rextend_restores_a_record_on_a_quarantined_primary() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_new_set_grants_its_first_lock_when_max_ttl_has_passed() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let options = Quarantine::Auto.options(fleet.addresses()).set("new_set", "wait").set("max_ttl_ms", 2_000);
@@ -116,7 +116,7 @@ async fn a_new_set_grants_its_first_lock_when_max_ttl_has_passed() {
 
 /// A new set of primaries grants no lock until all of them are reachable. The missing primary could also be configured
 /// in another proxy, which could form a different set with it.
-#[tokio::test]
+#[apply(simulated)]
 async fn new_set_waits_for_a_primary_that_is_down() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     fleet[2].kill();

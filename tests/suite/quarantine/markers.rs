@@ -5,7 +5,7 @@ use support::{Feature, Fleet, Kind, Proxy, Value, eventually, unique_key};
 use super::{MARKER, Quarantine, markers, state};
 use crate::common::{LONGEST_TTL, PROXY, RAISE_MAX_TTL, granted, primary_field, reasons, start, voters};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn marker_has_set_size_max_ttl_and_run_id() {
     for &kind in Kind::all() {
         let fleet = Fleet::start(kind, 3).await;
@@ -22,7 +22,7 @@ async fn marker_has_set_size_max_ttl_and_run_id() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn marker_key_has_the_prefix_and_cannot_be_locked() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(Quarantine::Auto.options(fleet.addresses()).set("key_prefix", "app:")).await;
@@ -54,7 +54,7 @@ async fn unwritable_marker_is_logged_once_and_retried() {
     voters(&proxy, 3).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_primary_of_another_set_does_not_vote_and_is_left_as_it_is() {
     for &kind in Kind::all() {
         let fleet = Fleet::start(kind, 3).await;
@@ -92,7 +92,7 @@ async fn a_primary_of_another_set_does_not_vote_and_is_left_as_it_is() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn no_ttl_is_longer_than_every_marker_allows() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let short = start(Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 5_000)).await;
@@ -116,7 +116,7 @@ async fn no_ttl_is_longer_than_every_marker_allows() {
     eventually(async || !long.command(&["RLOCK", &unique_key("job"), "90000"]).await.is_error(), "a long lock").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn without_quarantine_there_are_no_markers() {
     for &kind in Kind::all() {
         let fleet = Fleet::start(kind, 3).await;

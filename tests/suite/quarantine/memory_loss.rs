@@ -155,7 +155,7 @@ async fn flush_is_seen_even_after_another_proxy_marked_again() {
 
 /// All primaries restart empty while a lock is held. The running proxy must ignore their votes rather than treat them
 /// as a new set.
-#[tokio::test]
+#[apply(simulated)]
 async fn set_restarted_under_a_running_proxy_is_quarantined() {
     for &kind in Kind::all() {
         for quarantine in Quarantine::BOTH {

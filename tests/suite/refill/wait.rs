@@ -22,7 +22,7 @@ async fn expected_seconds(fleet: &mut Fleet, proxy: &Proxy) -> u64 {
     seconds.expect("it was observed")
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn by_default_a_refill_does_not_wait() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(fleet.addresses())).await;
@@ -30,7 +30,7 @@ async fn by_default_a_refill_does_not_wait() {
     refilled(&proxy).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn refill_wait_ms_raises_the_wait() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(fleet.addresses()).set("refill_wait_ms", 60_000)).await;

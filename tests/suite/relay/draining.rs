@@ -28,7 +28,7 @@ async fn blocked(proxy: &Proxy, upstream: &Server, list: &str) -> ByteClient {
     client
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn in_flight_replies_are_delivered_before_clients_are_closed() {
     for &kind in Kind::all() {
         let primaries = shared(kind, 3).await;
@@ -76,7 +76,7 @@ async fn in_flight_replies_are_delivered_before_clients_are_closed() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn drain_closes_clients_between_replies_within_the_grace() {
     let (upstream, proxy) = upstream_and_proxy(Kind::any(), 8_000).await;
     let mut blocked = blocked(&proxy, &upstream, "nothing").await;
@@ -133,7 +133,7 @@ async fn blocked_clients_are_closed_early_and_without_a_null() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_blocked_client_is_unblocked_with_its_own_password() {
     let options_of_upstream = ServerOptions { password: Some("secret".into()), ..ServerOptions::default() };
     let upstream = Server::start(Kind::Redis, options_of_upstream).await;
@@ -166,7 +166,7 @@ async fn a_client_that_may_not_be_unblocked_still_gets_its_element() {
 }
 
 /// Elements arrive at about the time at which the workers are closed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn no_element_is_lost_while_blocked_clients_are_closed() {
     const WORKERS: usize = 200;
     for &kind in Kind::all() {
@@ -201,7 +201,7 @@ async fn no_element_is_lost_while_blocked_clients_are_closed() {
 
 /// At shutdown, the proxy must end many blocked clients within its grace period. Unblocking them one at a time would
 /// take a round trip each, and the grace period would expire for most of them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn many_blocked_clients_are_all_closed_at_shutdown() {
     const CLIENTS: usize = 200;
     let kind = Kind::any();
@@ -252,7 +252,7 @@ async fn drain_closes_subscribers_before_clients_with_replies_due() {
 
 /// At shutdown, a client that sends continuously must see the EOF right after a reply. Client libraries check for EOF
 /// before they send, so it then loses no request.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn busy_client_sees_eof_before_its_next_request() {
     let (_upstream, proxy) = upstream_and_proxy(Kind::any(), 16_000).await;
     let mut clients = JoinSet::new();
@@ -295,7 +295,7 @@ async fn drain_closes_no_client_between_handshake_and_command() {
 }
 
 /// At shutdown, every command that is executed is also answered, including the last one, however busy the clients are.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn shutdown_leaves_no_executed_command_unanswered() {
     for &kind in Kind::all() {
         let (upstream, proxy) = upstream_and_proxy(kind, 4_000).await;
@@ -326,7 +326,7 @@ async fn shutdown_leaves_no_executed_command_unanswered() {
 
 /// A worker that was disconnected at shutdown keeps its dead socket open, as many do until they next use it. Its BLPOP
 /// must not consume an element that it will never receive.
-#[tokio::test]
+#[apply(simulated)]
 async fn no_element_goes_to_a_client_that_has_been_closed() {
     for &kind in Kind::all() {
         let (upstream, proxy) = upstream_and_proxy(kind, 4_000).await;
@@ -356,7 +356,7 @@ async fn no_element_goes_to_a_client_that_has_been_closed() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn clients_unanswered_at_the_end_of_the_grace_are_counted() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -377,7 +377,7 @@ async fn clients_unanswered_at_the_end_of_the_grace_are_counted() {
 
 /// The EOF must arrive together with the reply to QUIT. A client library that found the connection still open after
 /// that reply would send its next command on it.
-#[tokio::test]
+#[apply(simulated)]
 async fn eof_arrives_with_the_reply_to_quit() {
     let (_upstream, proxy) = upstream_and_proxy(Kind::any(), 10_000).await;
     for _ in 0..200 {

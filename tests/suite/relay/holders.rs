@@ -122,7 +122,7 @@ async fn a_large_push_that_comes_slowly_arrives_whole() {
 
 /// Before it runs RUNLOCK, the proxy asks the upstream whether the client is authorized. Here the answer and the
 /// client's disconnect arrive in the same wake-up, and the lock must still be released.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn a_release_completes_although_its_client_disconnects() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;

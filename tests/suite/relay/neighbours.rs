@@ -51,7 +51,7 @@ async fn slow_readers(upstream: &mut Server, options: ProxyOptions) -> (Proxy, V
     (proxy, all)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn unread_replies_are_buffered_and_block_no_other_client() {
     let mut upstream = server().await;
     let options = sharing_before(&upstream.address()).await;
@@ -62,7 +62,7 @@ async fn unread_replies_are_buffered_and_block_no_other_client() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn client_over_the_unread_limit_is_closed() {
     for limit in ["limits.unread_bytes", "limits.unread_bytes_per_connection"] {
         let mut upstream = server().await;
@@ -76,7 +76,7 @@ async fn client_over_the_unread_limit_is_closed() {
 
 /// The client writes a whole pipeline before it reads, as redis-py does. The pipeline exceeds the socket buffers in
 /// both directions.
-#[tokio::test]
+#[apply(simulated)]
 async fn client_that_writes_everything_before_reading_is_served() {
     let upstream = Server::start(Kind::any(), ServerOptions::with_plain_pipelines(Kind::any())).await;
     let proxy = Proxy::start(PROXY, sharing_before(&upstream.address()).await).await;
@@ -117,7 +117,7 @@ async fn handshakes_are_tracked_however_they_are_fragmented() {
     eventually(async || connections(&upstream).await <= 24, "all to share").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn client_id_just_returned_works_with_client_kill() {
     let (upstream, proxy) = front(Kind::any()).await;
     let mut client = proxy.connect().await;
@@ -127,7 +127,7 @@ async fn client_id_just_returned_works_with_client_kill() {
     client.expect_closed().await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn new_server_at_the_address_is_used_and_old_clients_closed() {
     for password in [None, Some("secret")] {
         let guarded =

@@ -170,20 +170,20 @@ async fn take_turns(pair: &ProxyPair, turns: u64, writes: Writes) -> Result<(), 
     try_join_all(games).await.map(drop)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn a_slow_upstream_has_written_before_the_lock_is_free() {
     let pair = ProxyPair::start(Kind::all()[0], SlowPath::Upstream).await;
     take_turns(&pair, TURNS, Writes::OnLockConnection).await.expect("every holder reads what was written");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn slow_primaries_let_nothing_be_read_before_the_verdict() {
     let pair = ProxyPair::start(Kind::all()[Kind::all().len() - 1], SlowPath::Primaries).await;
     take_turns(&pair, TURNS, Writes::OnLockConnection).await.expect("every holder reads what was written");
 }
 
 /// Negative control: checks that `take_turns` reports a stale read when a release does overtake a write.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn turns_detect_a_release_that_overtakes_a_write() {
     let pair = ProxyPair::start(Kind::any(), SlowPath::Upstream).await;
     // Much longer than a release plus a grant, even on a busy machine.
@@ -215,7 +215,7 @@ impl Held {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn nothing_after_a_lock_command_is_sent_before_its_verdict() {
     for &kind in Kind::all() {
         let held = Held::start(kind).await;
@@ -243,7 +243,7 @@ async fn nothing_after_a_lock_command_is_sent_before_its_verdict() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lock_command_waits_for_replies_to_earlier_commands() {
     for &kind in Kind::all() {
         let held = Held::start(kind).await;
@@ -266,7 +266,7 @@ async fn lock_command_waits_for_replies_to_earlier_commands() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_command_after_a_blocking_one_waits_for_it() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
@@ -283,7 +283,7 @@ async fn a_lock_command_after_a_blocking_one_waits_for_it() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn commands_sent_before_a_half_close_are_run_and_answered() {
     for &kind in Kind::all() {
         let held = Held::start(kind).await;
@@ -304,7 +304,7 @@ async fn commands_sent_before_a_half_close_are_run_and_answered() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn commands_after_a_refused_lock_command_still_run() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
@@ -320,7 +320,7 @@ async fn commands_after_a_refused_lock_command_still_run() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn upstream_lost_with_an_unanswered_write_keeps_the_lock() {
     type Breakage = fn(&Relay);
     let deaths: [Breakage; 2] = [Relay::cut, Relay::reset];

@@ -98,7 +98,7 @@ async fn upstream_outage_keeps_locks_and_closes_on_other_commands() {
 
 /// After an upstream outage, no command may run in a database other than the one that its client selected. The test
 /// acts like a client library: it connects, selects a database, and does both again after a disconnect.
-#[tokio::test]
+#[apply(simulated)]
 async fn nothing_runs_in_another_database_after_an_outage() {
     for &kind in Kind::all() {
         let outage = Outage::start(kind).await;
@@ -149,7 +149,7 @@ async fn upstream_down_error_mode_replies_with_an_error() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn no_client_may_lock_before_the_upstream_was_first_reached() {
     for &kind in Kind::all() {
         let upstream = guarded(kind).await;
@@ -174,7 +174,7 @@ async fn no_client_may_lock_before_the_upstream_was_first_reached() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lost_upstream_closes_the_client_connection() {
     for &kind in Kind::all() {
         let outage = Outage::start(kind).await;
@@ -190,7 +190,7 @@ async fn lost_upstream_closes_the_client_connection() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn upstream_exit_closes_the_client_after_received_replies() {
     for &kind in Kind::all() {
         let mut upstream = Server::start(kind, ServerOptions::default()).await;
@@ -203,7 +203,7 @@ async fn upstream_exit_closes_the_client_after_received_replies() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_upstream_that_accepts_but_is_silent_delays_no_lock() {
     for &kind in Kind::all() {
         let mut outage = Outage::start(kind).await;
@@ -237,7 +237,7 @@ async fn dead_upstream_is_reported_down_before_the_next_probe() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn truncated_reply_is_passed_on_and_the_client_closed() {
     const DELIVERED_BYTES: usize = 100_000;
     for &kind in Kind::all() {

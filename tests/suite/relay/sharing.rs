@@ -1,7 +1,8 @@
 //! `upstream_sharing`: plain commands of many clients are multiplexed over a few connections, transparently to the
 //! clients.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use futures_util::future::join_all;
 use redlock_proxy::limits::{MOVE_TIMEOUT, SHARED_PROBE_REQUESTS};
@@ -31,7 +32,7 @@ pub(super) async fn clients(proxy: &Proxy, count: usize) -> Vec<ByteClient> {
     join_all((0..count).map(|_| proxy.connect())).await
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn many_clients_need_few_connections() {
     for kind in Kind::all() {
         let (upstream, proxy) = front(*kind).await;
@@ -82,7 +83,7 @@ async fn clients_with_handshakes_need_few_connections() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn client_has_its_own_connection_only_while_it_has_state() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -211,7 +212,7 @@ async fn a_clients_commands_run_in_order_across_connections() {
     assert_eq!(replies.last(), Some(&Value::bulk(&expected)));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn large_values_and_slow_readers_block_no_other_client() {
     let (_upstream, proxy) = front(Kind::any()).await;
     let large = "x".repeat(8 * 1024 * 1024);
@@ -246,7 +247,7 @@ async fn streaming_client_gets_a_dedicated_connection() {
     assert_eq!(other.call(&["GET", "counter"]).await, Value::bulk("10000"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lost_connection_closes_only_clients_with_pending_replies() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -269,7 +270,7 @@ async fn lost_connection_closes_only_clients_with_pending_replies() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn others_do_not_queue_behind_a_long_pipeline() {
     let kind = Kind::any();
     let upstream = Server::start(kind, ServerOptions::default()).await;

@@ -56,7 +56,7 @@ async fn is_served(proxy: &Proxy) -> bool {
 
 /// Lock commands must not wait for an unresponsive upstream. If they did, the reply would take a minute, which exceeds
 /// the test's timeout.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn a_silent_upstream_delays_no_lock() {
     for &kind in Kind::all() {
         let mut upstream = Server::start(kind, ServerOptions::default()).await;
@@ -83,7 +83,7 @@ async fn a_silent_upstream_delays_no_lock() {
 
 /// A new client can lock while the upstream is unresponsive, even if it first sends a handshake, as every client
 /// library does.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn new_client_may_lock_while_the_upstream_is_silent() {
     for &kind in Kind::all() {
         let mut upstream = Server::start(kind, ServerOptions::default()).await;
@@ -124,7 +124,7 @@ async fn relayed_command_after_a_local_reply_awaits_the_upstream() {
 
 /// The proxy sends ECHO to the upstream to learn whether a client is authorized. On each connection, the mock answers
 /// the first ECHO with a nonstandard error and closes at the second. RLOCK must fail rather than retry forever.
-#[tokio::test]
+#[apply(simulated)]
 async fn authorization_probe_is_not_retried_forever() {
     let upstream = ScriptedNode::start();
     let mut asked = HashSet::new();

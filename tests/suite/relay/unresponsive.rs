@@ -58,7 +58,7 @@ async fn disconnect_after_a_blocked_command_frees_the_client() {
     assert_eq!(front.primaries.holding("behind").await, 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn disconnected_blpop_client_consumes_no_element() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
@@ -127,7 +127,7 @@ async fn password_added_by_the_upstream_applies_to_open_clients() {
     guard.abort();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn silent_upstream_delays_the_first_lock_only_briefly() {
     let mut front = Front::start(Kind::any()).await;
     eventually(async || front.proxy.info("upstream").await.as_deref() == Some("up"), "it to be known").await;

@@ -90,7 +90,7 @@ async fn a_slow_release_is_final(repairing: &Path, command: &str) {
     granted(&slow.proxy.command(&["RLOCK", "job", TTL]).await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_release_is_final_whatever_the_proxies_timeouts() {
     join_all(["RUNLOCK", "RBREAK"].map(|command| a_slow_release_is_final(Path::new(PROXY), command))).await;
 }
@@ -100,7 +100,7 @@ async fn a_slow_release_is_final_during_an_upgrade() {
     a_slow_release_is_final(&former(), "RUNLOCK").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_late_repair_does_not_revive_a_token_that_was_taken_over() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let (first, second) = tokio::join!(Relayed::start(PROXY, &fleet, 1_000), Relayed::start(PROXY, &fleet, 1_000));
@@ -119,7 +119,7 @@ async fn a_late_repair_does_not_revive_a_token_that_was_taken_over() {
 }
 
 /// Its write could otherwise follow the release of the record that has arrived.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_repair_is_abandoned_when_the_delayed_set_arrives() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let (granting, repairing) =
@@ -147,7 +147,7 @@ function redis.call(...)
 end
 ";
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_grouped_repair_that_is_late_deletes_no_shared_lock() {
     const HOUR: &str = "3600000";
     let script = REPAIR_MANY.source().replacen('\n', LATE_AS_ON_DRAGONFLY, 1);

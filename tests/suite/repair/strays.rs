@@ -21,7 +21,7 @@ async fn expire_on_a_quorum(set: &Set, name: &str) {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_check_before_a_restart_deletes_every_kind_of_stray() {
     let set = Set::start(Kind::any()).await;
     let locks = unrenewed_locks(&set).await;
@@ -37,7 +37,7 @@ async fn the_check_before_a_restart_deletes_every_kind_of_stray() {
 }
 
 /// The last primary has run the `SET` late.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_record_that_outlasts_its_lock_goes_when_that_expires() {
     let set = Set::start(Kind::any()).await;
     let token = granted(&set.proxies[0].command(&["RLOCK", "job", "12000"]).await).token;
@@ -49,7 +49,7 @@ async fn a_record_that_outlasts_its_lock_goes_when_that_expires() {
     assert_eq!(set.fleet.holding("job").await, 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_record_that_outlasts_a_held_lock_forbids_a_restart() {
     let set = Set::start(Kind::any()).await;
     let proxy = &set.proxies[0];
@@ -64,7 +64,7 @@ async fn a_record_that_outlasts_a_held_lock_forbids_a_restart() {
     assert_eq!(proxy.command(&["RPRIMARIES", "CHECK"]).await.items(), []);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_client_that_keeps_renewing_does_not_keep_its_stray() {
     let set = Set::start(Kind::any()).await;
     let token = granted(&set.proxies[0].command(&["RLOCK", "job", "60000"]).await).token;
@@ -80,7 +80,7 @@ async fn a_client_that_keeps_renewing_does_not_keep_its_stray() {
     eventually(is_gone, "the stray to be deleted").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_check_spares_a_copy_of_a_held_token_that_outlasts_its_namesakes() {
     let set = Set::start(Kind::any()).await;
     let proxy = &set.proxies[0];
@@ -96,7 +96,7 @@ async fn the_check_spares_a_copy_of_a_held_token_that_outlasts_its_namesakes() {
     assert_eq!(set.fleet[0].command(&["GET", "last"]).await, Value::bulk(token));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lost_renewal_leaves_no_record() {
     let set = Set::start(Kind::any()).await;
     let token = granted(&set.proxies[0].command(&["RLOCK", "job", "60000"]).await).token;
@@ -107,7 +107,7 @@ async fn a_lost_renewal_leaves_no_record() {
     no_primary_holds(&set.fleet, "job").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lost_renewal_deletes_no_key_without_an_expiry() {
     let set = Set::start(Kind::any()).await;
     let proxy = &set.proxies[0];

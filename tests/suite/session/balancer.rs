@@ -10,7 +10,7 @@ use crate::common::{
 
 /// A load balancer closes the idle connection of a client that holds a session lock. No other client may get the lock
 /// while its holder still relies on it.
-#[tokio::test]
+#[apply(simulated)]
 async fn holder_cut_off_by_a_balancer_keeps_its_lock() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -59,7 +59,7 @@ async fn retried(rig: &Rig, other: &Proxy, last: &[&[&str]]) {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_request_that_arrives_late_frees_nothing_of_its_retry() {
     for &kind in Kind::all() {
         let rig = releasing_on_close(kind).await;

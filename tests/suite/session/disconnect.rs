@@ -20,7 +20,7 @@ fn redis_cli(port: u16) -> Child {
 }
 
 /// With `session.release_on_close`, closing the connection releases all of the client's session locks.
-#[tokio::test]
+#[apply(simulated)]
 async fn release_on_close_releases_all_locks_at_eof() {
     for &kind in Kind::all() {
         let rig = releasing_on_close(kind).await;
@@ -59,7 +59,7 @@ async fn release_on_close_covers_killed_clients() {
     assert_eq!(rig.proxy.counter("session_released_on_close").await, 1);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn commands_sent_before_eof_run_before_the_lock_is_released() {
     let rig = releasing_on_close(Kind::any()).await;
     let (key, other) = (unique_key("half"), unique_key("half"));
@@ -79,7 +79,7 @@ async fn commands_sent_before_eof_run_before_the_lock_is_released() {
     assert_eq!(rig.proxy.counter("session_released_on_close").await, 2);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn quit_and_reset_release() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("quit");
@@ -100,7 +100,7 @@ async fn quit_and_reset_release() {
 
 /// RESET also releases the session locks whose RLOCK was sent before it and is still in progress, however long that
 /// takes.
-#[tokio::test]
+#[apply(simulated)]
 async fn reset_releases_locks_that_are_still_being_acquired() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let keys: Vec<String> = (0..20).map(|_| unique_key("pipelined")).collect();
@@ -125,7 +125,7 @@ async fn reset_releases_locks_that_are_still_being_acquired() {
 
 /// QUIT releases the client's session locks even if the client closes the connection before the proxy can write the
 /// reply.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_quit_that_cannot_be_answered_releases_too() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -143,7 +143,7 @@ async fn a_quit_that_cannot_be_answered_releases_too() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn quit_pipelined_after_rlock_releases_that_lock() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("behind");
@@ -158,7 +158,7 @@ async fn quit_pipelined_after_rlock_releases_that_lock() {
 
 /// When a client's connection breaks, the proxy only stops renewing its session locks and lets them expire. The client
 /// may still be alive and rely on the remaining validity.
-#[tokio::test]
+#[apply(simulated)]
 async fn broken_connection_leaves_session_locks_to_their_ttl() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -195,7 +195,7 @@ async fn broken_connection_leaves_session_locks_to_their_ttl() {
 
 /// After a take-over, QUIT releases the lock only if the client has used the new token, which proves that it received
 /// it. Until then, another grant to the same owner may depend on the records.
-#[tokio::test]
+#[apply(simulated)]
 async fn quit_releases_a_taken_over_lock_whose_token_was_used() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     for knows in [true, false] {
@@ -219,7 +219,7 @@ async fn quit_releases_a_taken_over_lock_whose_token_was_used() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_session_that_takes_its_own_lock_over_has_lost_nothing() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("again");
@@ -234,7 +234,7 @@ async fn a_session_that_takes_its_own_lock_over_has_lost_nothing() {
     bound(&rig.proxy, 1).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn drain_leaves_session_locks_to_their_ttl() {
     let rig = Rig::direct(Kind::any(), 3, &[("shutdown_grace_ms", 4_000)]).await;
     let (stays, closes) = (unique_key("stays"), unique_key("closes"));
@@ -257,7 +257,7 @@ async fn drain_leaves_session_locks_to_their_ttl() {
 }
 
 /// `limits.idle_timeout_ms` does not disconnect a client that holds a session lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn client_that_holds_a_session_lock_is_not_idle() {
     let rig = Rig::direct(Kind::any(), 3, &[("limits.idle_timeout_ms", 1_000)]).await;
     let key = unique_key("idle");
@@ -272,7 +272,7 @@ async fn client_that_holds_a_session_lock_is_not_idle() {
     holder.expect_eof().await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn locks_are_free_once_quit_is_answered() {
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let options = patient(shared(Kind::any(), 3).await.addresses());

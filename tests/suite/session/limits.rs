@@ -9,7 +9,7 @@ use crate::common::{
 
 const FULL: &str = "ERR max number of session locks reached";
 
-#[tokio::test]
+#[apply(simulated)]
 async fn session_locks_are_limited_across_all_connections() {
     let rig = Rig::direct(Kind::any(), 3, &[("limits.session_locks", 3)]).await;
     let mut first = rig.proxy.connect().await;
@@ -42,7 +42,7 @@ async fn session_locks_are_limited_across_all_connections() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn session_locks_are_limited_per_connection() {
     let rig = Rig::direct(Kind::any(), 3, &[("limits.session_locks_per_connection", 2)]).await;
     for _ in 0..2 {
@@ -62,7 +62,7 @@ async fn session_locks_are_limited_per_connection() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn runlock_frees_a_session_slot_for_the_next_rlock() {
     let rig = Rig::direct(Kind::any(), 3, &[("limits.session_locks_per_connection", 1)]).await;
     let mut client = rig.proxy.connect().await;
@@ -80,7 +80,7 @@ async fn runlock_frees_a_session_slot_for_the_next_rlock() {
 }
 
 /// The proxy stops renewing a session lock after `session.max_lifetime_ms`.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_is_renewed_until_its_max_lifetime() {
     let rig = Rig::direct(Kind::any(), 3, &[("session.max_lifetime_ms", 4_000)]).await;
     let key = unique_key("lifetime");
@@ -96,7 +96,7 @@ async fn a_lock_is_renewed_until_its_max_lifetime() {
 }
 
 /// The proxy stops renewing the session locks of a client that has sent nothing for `session.client_silence_ms`.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_silent_clients_locks_are_no_longer_renewed() {
     let rig = Rig::direct(Kind::any(), 3, &[("session.client_silence_ms", 1_500)]).await;
     let (silent_key, talkative_key) = (unique_key("silent"), unique_key("talkative"));
@@ -114,7 +114,7 @@ async fn a_silent_clients_locks_are_no_longer_renewed() {
     assert_eq!(silent.call(&["RUNLOCK", &silent_key, &lock.token]).await, Value::Integer(0));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn renewal_resumes_when_a_silent_client_speaks_again() {
     let rig = Rig::direct(Kind::any(), 3, &[("session.client_silence_ms", 1_000)]).await;
     let key = unique_key("paused");

@@ -8,7 +8,7 @@ use crate::common::{Rig, SESSION_TTL, bind, counted, granted, occupy, outlive, p
 /// Its first renewal leaves most of the validity.
 const LONG_TTL: &str = "30000";
 
-#[tokio::test]
+#[apply(simulated)]
 async fn session_lock_without_records_is_lost_at_next_renewal() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -40,7 +40,7 @@ async fn is_lost_but_not_free(proxy: &Proxy, fleet: &Fleet) {
     assert!(proxy.command(&["RLOCK", "job", LONG_TTL]).await.is_null());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_that_is_lost_with_a_removed_member_still_refuses_rivals() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet)).await;
@@ -52,7 +52,7 @@ async fn a_lock_that_is_lost_with_a_removed_member_still_refuses_rivals() {
     is_lost_but_not_free(&proxy, &fleet).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_that_is_lost_to_a_failed_take_over_still_refuses_rivals() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let (proxy, relays) = (start(options(&fleet)).await, relays(&fleet));

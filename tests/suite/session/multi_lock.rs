@@ -7,7 +7,7 @@ use crate::common::{
     outlive, quit, resp3,
 };
 
-#[tokio::test]
+#[apply(simulated)]
 async fn waiter_gets_a_session_lock_when_its_holder_quits() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("wait");
@@ -28,7 +28,7 @@ async fn waiter_gets_a_session_lock_when_its_holder_quits() {
     none_bound(&rig.proxy).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn several_locks_are_kept_together_and_lost_each_on_its_own() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -61,7 +61,7 @@ async fn several_locks_are_kept_together_and_lost_each_on_its_own() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_session_locks_end_with_their_connection() {
     let rig = Rig::direct(Kind::any(), 3, &[("limits.session_locks_per_connection", 3)]).await;
     let keys: Vec<String> = (0..4).map(|_| unique_key("places")).collect();
@@ -80,7 +80,7 @@ async fn rmlock_session_locks_end_with_their_connection() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rinspect_shows_the_session_that_holds_the_lock() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("looked at");

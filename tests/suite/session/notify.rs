@@ -17,7 +17,7 @@ async fn lose(rig: &Rig, key: &str) {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lost_session_lock_is_pushed_once_to_an_idle_client() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("shown");
@@ -31,7 +31,7 @@ async fn lost_session_lock_is_pushed_once_to_an_idle_client() {
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn loss_push_comes_before_a_pending_lock_reply() {
     let rig = Rig::relayed(Kind::any(), 3, &[]).await;
     let (key, slow) = (unique_key("lost"), unique_key("slow"));
@@ -51,7 +51,7 @@ async fn loss_push_comes_before_a_pending_lock_reply() {
     assert_eq!(client.read_reply().await, Value::simple("PONG"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn client_back_in_resp2_gets_no_loss_push() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("resp2");
@@ -65,7 +65,7 @@ async fn client_back_in_resp2_gets_no_loss_push() {
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn notify_is_refused_in_resp2() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let mut client = rig.proxy.connect().await;
@@ -77,7 +77,7 @@ async fn notify_is_refused_in_resp2() {
 }
 
 /// A released lock is not reported as lost, even after its TTL has passed.
-#[tokio::test]
+#[apply(simulated)]
 async fn released_session_lock_is_not_pushed_as_lost() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let mut client = resp3(&rig.proxy).await;
@@ -143,7 +143,7 @@ async fn loss_push_never_splits_an_upstream_reply() {
 
 /// A session lock that is broken through another proxy is reported to its holder immediately. The next renewal would
 /// also detect the loss, but only long after this test's timeout.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_broken_through_another_proxy_is_pushed_at_once() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[("max_ttl_ms", 600_000)]).await;

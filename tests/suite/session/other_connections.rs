@@ -8,7 +8,7 @@ use crate::common::{
     outlive, patient, start,
 };
 
-#[tokio::test]
+#[apply(simulated)]
 async fn another_connection_releases_a_sessions_lock() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("other");
@@ -24,7 +24,7 @@ async fn another_connection_releases_a_sessions_lock() {
     assert!(client.call(&["REXTEND", &key, &lock.token, SESSION_TTL]).await.is_null());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn release_through_another_proxy_ends_the_session_lock() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -58,7 +58,7 @@ async fn taken_over(previous: &Proxy, proxy: &Proxy, rig: &Rig, key: &str) {
     assert_eq!(client.call(&["RUNLOCK", key, &newer.token]).await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn session_lock_moves_to_another_proxy_after_a_kill() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -69,7 +69,7 @@ async fn session_lock_moves_to_another_proxy_after_a_kill() {
 
 /// A client reconnects and requests its session lock again with the same `OWNER`, while its old connection lingers
 /// half-dead. The old connection loses the lock, so closing it releases nothing.
-#[tokio::test]
+#[apply(simulated)]
 async fn take_over_ends_the_previous_session_lock() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("former");
@@ -91,7 +91,7 @@ async fn take_over_ends_the_previous_session_lock() {
     none_bound(&rig.proxy).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_is_held_while_its_token_is_handed_to_another_process() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("handed");

@@ -5,11 +5,11 @@ use std::time::Duration;
 use support::{ByteClient, Direction, Fault, Kind, Relay, Value, eventually, unique_key};
 
 use crate::common::{
-    HEAVY, LONGEST_TTL, Rig, SESSION_TTL, bind, bound, counted, every_primary_holds, granted, no_primary_holds,
-    outlive, quit, voters,
+    LONGEST_TTL, Rig, SESSION_TTL, bind, bound, counted, every_primary_holds, granted, no_primary_holds, outlive, quit,
+    voters,
 };
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_lives_beyond_its_ttl_until_it_is_released() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -32,7 +32,7 @@ async fn a_lock_lives_beyond_its_ttl_until_it_is_released() {
 }
 
 /// Renewals use the TTL that the holder requested most recently.
-#[tokio::test]
+#[apply(simulated)]
 async fn an_extension_changes_the_ttl_of_the_session() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let key = unique_key("ttl");
@@ -52,7 +52,7 @@ async fn an_extension_changes_the_ttl_of_the_session() {
     assert!(rig.proxy.counter("session_renewals").await <= renewals + 1, "one may have been in flight");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn session_lock_survives_one_primary_being_down() {
     for &kind in Kind::all() {
         let mut rig = Rig::direct(kind, 3, &[]).await;
@@ -71,7 +71,7 @@ async fn session_lock_survives_one_primary_being_down() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn session_lock_survives_an_outage_within_its_validity() {
     let settings = [("connect_timeout_ms", 1_000)];
     for &kind in Kind::all() {
@@ -92,7 +92,7 @@ async fn session_lock_survives_an_outage_within_its_validity() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn renewal_puts_the_record_on_a_primary_that_never_had_it() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &[("connect_timeout_ms", 1_000)]).await;
@@ -123,7 +123,7 @@ async fn renewal_puts_the_record_on_a_primary_that_never_had_it() {
 
 /// A session lock's record expires on a primary that the proxy cannot reach for a whole ttl. A later renewal must
 /// restore it there; otherwise the next failure of another primary would lose the lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_outlasts_outages_of_one_primary_after_another() {
     let rig = Rig::relayed(Kind::any(), 3, &[("connect_timeout_ms", 1_000)]).await;
     let key = unique_key("had");
@@ -169,9 +169,8 @@ async fn hold_many(rig: &Rig) -> Vec<(ByteClient, Vec<String>)> {
 }
 
 /// No session lock may be lost when thousands of renewals are due at the same time.
-#[tokio::test]
+#[apply(simulated)]
 async fn many_locks_of_many_clients_are_kept() {
-    let _alone = HEAVY.lock().await;
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let clients = hold_many(&rig).await;
     for _ in 0..2 {
@@ -192,9 +191,8 @@ async fn many_locks_of_many_clients_are_kept() {
 
 /// One slow primary must not stall the renewal of many session locks. The proxy limits the renewals in flight, but a
 /// renewal stops counting towards that limit as soon as a majority confirms it.
-#[tokio::test]
+#[apply(simulated)]
 async fn many_locks_survive_a_slow_primary() {
-    let _alone = HEAVY.lock().await;
     let rig = Rig::relayed(Kind::any(), 3, &[]).await;
     let clients = hold_many(&rig).await;
     rig.relays[1].set(Direction::ToClient, Fault::latency(Duration::from_millis(600)));
@@ -208,9 +206,8 @@ async fn many_locks_survive_a_slow_primary() {
 
 /// The remaining records of a lost session lock are deleted after a delay, which must not hold up the renewal of other
 /// locks.
-#[tokio::test]
+#[apply(simulated)]
 async fn many_lost_locks_do_not_delay_other_renewals() {
-    let _alone = HEAVY.lock().await;
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let clients = hold_many(&rig).await;
     let doomed: Vec<&str> = clients[..2].iter().flat_map(|(_, keys)| keys).map(String::as_str).collect();

@@ -27,7 +27,7 @@ fn push(words: [&str; 3]) -> Value {
     Value::Push(words.map(Value::bulk).to_vec())
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn every_kind_of_lock_is_resumed_when_its_proxy_announces_a_shutdown() {
     let (_fleet, first, second) = two_proxies().await;
     let mut holders = Vec::new();
@@ -53,7 +53,7 @@ async fn every_kind_of_lock_is_resumed_when_its_proxy_announces_a_shutdown() {
     assert_eq!(second.counter("session_locks").await, 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn frozen_proxy_spares_a_lock_that_was_resumed_elsewhere() {
     let (_fleet, first, second) = two_proxies().await;
     let (mut old, mut new) = (resp3(&first).await, resp3(&second).await);
@@ -67,7 +67,7 @@ async fn frozen_proxy_spares_a_lock_that_was_resumed_elsewhere() {
     assert_eq!(new.call(&["RUNLOCK", "job", &token]).await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lock_belongs_to_the_connection_that_resumed_it_last() {
     let (_fleet, proxy, other) = two_proxies().await;
     let token = granted(&other.command(&["RLOCK", "job", "60000"]).await).token;
@@ -81,7 +81,7 @@ async fn lock_belongs_to_the_connection_that_resumed_it_last() {
     assert_eq!(new.read_reply().await, push(["rlock-lost", "job", &token]));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn refused_resumption_says_why_and_keeps_the_lock() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("session.release_on_close", "true")).await;
@@ -93,7 +93,7 @@ async fn refused_resumption_says_why_and_keeps_the_lock() {
     assert!(resume(&mut holder, "job", &token).await.integer() > 0);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_late_resume_on_an_abandoned_connection_ends_no_renewals() {
     let (_fleet, proxy, _) = two_proxies().await;
     for (key, quits) in [("closed", false), ("quit", true)] {
@@ -111,7 +111,7 @@ async fn a_late_resume_on_an_abandoned_connection_ends_no_renewals() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lapsed_session_is_lost_only_on_its_own_connection() {
     let (_fleet, first, second) = two_proxies().await;
     let (mut old, mut elsewhere) = (resp3(&first).await, resp3(&second).await);

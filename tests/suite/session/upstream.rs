@@ -96,7 +96,7 @@ async fn next_holder_waits_for_the_previous_holders_commands() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_is_kept_while_the_upstream_has_not_answered() {
     let front = Front::start(Kind::any()).await;
     let key = unique_key("kept");
@@ -115,7 +115,7 @@ async fn a_lock_is_kept_while_the_upstream_has_not_answered() {
 
 /// If the upstream connection breaks with a write in flight, the write may still run. The client's session lock is
 /// therefore left to expire rather than released.
-#[tokio::test]
+#[apply(simulated)]
 async fn an_upstream_that_is_lost_leaves_the_lock_to_its_ttl() {
     for closes in [false, true] {
         let front = Front::start(Kind::any()).await;
@@ -147,7 +147,7 @@ async fn an_upstream_that_is_lost_leaves_the_lock_to_its_ttl() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn reset_and_quit_release_through_an_upstream() {
     for &kind in Kind::all() {
         let front = Front::start(kind).await;
@@ -168,7 +168,7 @@ async fn reset_and_quit_release_through_an_upstream() {
 
 /// The client sends QUIT and closes the connection before the upstream's reply can be written. Its session lock is
 /// released, but only after the upstream has run the commands.
-#[tokio::test]
+#[apply(simulated)]
 async fn unanswerable_quit_releases_after_the_upstream_ran_it() {
     let front = Front::with(Kind::any(), OnClose::Keep).await;
     for round in 0..10 {
@@ -184,7 +184,7 @@ async fn unanswerable_quit_releases_after_the_upstream_ran_it() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_client_that_never_used_the_upstream_releases_at_once_too() {
     let front = Front::start(Kind::any()).await;
     let key = unique_key("unused");

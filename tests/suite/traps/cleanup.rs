@@ -16,7 +16,7 @@ const SHORT_TIMEOUTS: [(&str, u64); 3] =
 
 /// Regression test for a bug in another lock library: a failed attempt was cleaned up only on the primaries that had
 /// replied.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_record_whose_reply_was_lost_is_deleted_too() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &SHORT_TIMEOUTS).await;
@@ -33,7 +33,7 @@ async fn a_record_whose_reply_was_lost_is_deleted_too() {
 
 /// Regression test for a bug in another lock library: a primary that did not reply kept the key of a failed attempt. In
 /// this test, the proxy's first request to delete the key is lost too.
-#[tokio::test]
+#[apply(simulated)]
 async fn lost_withdrawal_is_repeated_after_the_network_heals() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &SHORT_TIMEOUTS).await;
@@ -61,7 +61,7 @@ async fn set_without_an_answer(rig: &Rig, key: &str) -> ByteClient {
 
 /// Regression test for a bug in another lock library: a delayed SET arrived after its release and left a key behind. In
 /// this test, the SET and the release use the same connection.
-#[tokio::test]
+#[apply(simulated)]
 async fn late_set_is_undone_by_the_withdrawal_after_it() {
     for &kind in Kind::all() {
         let settings = [("node_timeout_ms", 300), ("silence_timeout_ms", 30_000)];
@@ -89,7 +89,7 @@ fn link(relay: &Relay) -> u64 {
 
 /// Regression test for a bug in another lock library: a delayed SET arrived after its release and left a key behind. In
 /// this test, the SET is still in flight on a connection that the proxy has replaced.
-#[tokio::test]
+#[apply(simulated)]
 async fn set_in_flight_on_a_replaced_link_never_lands() {
     // Much longer than it takes to abandon the link, open another, and withdraw over it.
     const LATE: Duration = Duration::from_secs(4);
@@ -129,7 +129,7 @@ async fn set_in_flight_on_a_replaced_link_never_lands() {
 /// Regression test for a bug in another lock library: a delayed SET arrived after its release. To prevent that, the
 /// proxy must kill its old connection to the primary before it releases over a new one, even if its first CLIENT KILL
 /// commands are lost.
-#[tokio::test]
+#[apply(simulated)]
 async fn stale_connection_is_killed_after_any_reconnects() {
     const LOST: usize = 3;
     let nodes = [scripted(), scripted(), scripted()];
@@ -165,14 +165,14 @@ async fn stale_connection_is_killed_after_any_reconnects() {
 
 /// Regression test for a bug in another lock library: cancelling a request also cancelled its cleanup. In this test,
 /// the client resets its connection.
-#[tokio::test]
+#[apply(simulated)]
 async fn client_reset_during_an_acquire_leaves_no_record() {
     a_client_leaves(ByteClient::reset).await;
 }
 
 /// Regression test for a bug in another lock library: cancelling a request also cancelled its cleanup. In this test,
 /// the client closes its connection.
-#[tokio::test]
+#[apply(simulated)]
 async fn client_close_during_an_acquire_leaves_no_record() {
     a_client_leaves(drop).await;
 }

@@ -11,7 +11,7 @@ use crate::common::{
 };
 
 /// Regression test for a bug in another lock library: a primary that never replied made the call hang.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_primary_that_never_answered_hangs_no_command() {
     for &kind in Kind::all() {
         let servers = Rig::shared(kind, 3).await.fleet;
@@ -39,7 +39,7 @@ async fn a_primary_that_never_answered_hangs_no_command() {
 
 /// Regression test for a bug in another lock library: the primaries were queried sequentially, so their delays added
 /// up.
-#[tokio::test]
+#[apply(simulated)]
 async fn five_slow_primaries_are_as_slow_as_one() {
     const DELAY: Duration = Duration::from_millis(400);
     let settings = [("node_timeout_ms", 5_000), ("silence_timeout_ms", 10_000)];
@@ -61,7 +61,7 @@ async fn five_slow_primaries_are_as_slow_as_one() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn slow_primaries_cost_only_validity() {
     let settings = [("node_timeout_ms", 5_000), ("silence_timeout_ms", 10_000)];
     let rig = Rig::shared_relayed(Kind::all()[0], 3, &settings).await;
@@ -75,7 +75,7 @@ async fn slow_primaries_cost_only_validity() {
 
 /// Regression test for a bug in another lock library: an error from one primary aborted the acquisition and left the
 /// records on the others behind.
-#[tokio::test]
+#[apply(simulated)]
 async fn an_error_of_any_one_primary_ends_no_round() {
     for failing in 0..3 {
         let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
@@ -105,7 +105,7 @@ async fn an_error_of_any_one_primary_ends_no_round() {
 
 /// Regression test for a bug in another lock library: one failing primary aborted the acquisition. In this test, one
 /// primary refuses because it stores another client's token, and the others must still grant the lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn primary_that_refuses_leaves_the_verdict_to_the_quorum() {
     for &kind in Kind::all() {
         let servers = Rig::shared(kind, 3).await.fleet;
@@ -128,7 +128,7 @@ async fn primary_that_refuses_leaves_the_verdict_to_the_quorum() {
 
 /// Regression test for a bug in another lock library: an `OOM` error from a primary was treated as "held by another
 /// client".
-#[tokio::test]
+#[apply(simulated)]
 async fn primary_out_of_memory_is_no_holder() {
     for &kind in Kind::all() {
         let mut rig = Rig::direct(kind, 3, &[]).await;
@@ -156,7 +156,7 @@ async fn primary_out_of_memory_is_no_holder() {
 
 /// Regression test for a bug in another lock library: `OOM` errors were mishandled. Extending a shared lock rewrites a
 /// holder's expiry, which can need more memory, but must still succeed on primaries that are out of memory.
-#[tokio::test]
+#[apply(simulated)]
 async fn shared_locks_are_extended_on_primaries_out_of_memory() {
     for kind in Kind::all_with(Feature::WritesWhenFull) {
         let mut rig = Rig::direct(kind, 3, &[]).await;
@@ -180,7 +180,7 @@ async fn shared_locks_are_extended_on_primaries_out_of_memory() {
 
 /// Regression test for a bug in another lock library: `OOM` errors were mishandled. Existing locks must remain
 /// extendable and releasable when all writes fail.
-#[tokio::test]
+#[apply(simulated)]
 async fn locks_are_released_on_primaries_out_of_memory() {
     for &kind in Kind::all() {
         let mut servers = Fleet::start(kind, 3).await;
@@ -201,7 +201,7 @@ async fn locks_are_released_on_primaries_out_of_memory() {
 
 /// Regression test for a bug in another lock library: an error from a primary was treated as "held by another client".
 /// In this test, the primary has reached `maxclients`.
-#[tokio::test]
+#[apply(simulated)]
 async fn primary_with_too_many_clients_is_no_holder() {
     for &kind in Kind::all() {
         let options = ServerOptions { max_clients: Some(1), ..ServerOptions::default() };

@@ -1,7 +1,7 @@
 //! Lock ownership: only the holder can extend or release a lock, and tokens are unique and unpredictable.
 
 use std::collections::HashSet;
-use std::time::Instant;
+use tokio::time::Instant;
 
 use support::{Action, Direction, Fault, ScriptedNode, Value, eventually, unique_key};
 
@@ -12,7 +12,7 @@ use crate::common::{
 
 /// Regression test for a bug in another lock library: an extension reported success although the key was missing or
 /// belonged to another client.
-#[tokio::test]
+#[apply(simulated)]
 async fn extending_a_lost_lock_answers_null_and_creates_nothing() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -39,7 +39,7 @@ async fn extending_a_lost_lock_answers_null_and_creates_nothing() {
 }
 
 /// Regression test for a bug in another lock library: extending an expired lock recreated it.
-#[tokio::test]
+#[apply(simulated)]
 async fn extending_an_expired_lock_answers_null_and_sets_no_key() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -68,7 +68,7 @@ async fn extending_an_expired_lock_answers_null_and_sets_no_key() {
 
 /// Regression test for a bug in another lock library: a failed attempt's keys were left behind, because the unlock did
 /// not know their value.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_failed_rlock_leaves_no_key_of_its_own_on_any_primary() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -92,7 +92,7 @@ async fn a_failed_rlock_leaves_no_key_of_its_own_on_any_primary() {
 
 /// Regression test for a bug in another lock library: cleanup was done with the wrong token. A token that does not hold
 /// the lock must delete nothing.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_wrong_token_releases_nothing() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -110,7 +110,7 @@ async fn a_wrong_token_releases_nothing() {
 
 /// Regression test for a bug in another lock library: a client that retried mistook its own key for another client's
 /// lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn owner_takes_over_its_own_lock_at_once() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -133,7 +133,7 @@ async fn owner_takes_over_its_own_lock_at_once() {
 /// Regression test for a bug in another lock library: a client that retried mistook its own key for another client's
 /// lock. In this test, the client retries with the same `OWNER` through another proxy while the cleanup of its first
 /// attempt is still in flight.
-#[tokio::test]
+#[apply(simulated)]
 async fn owner_retry_survives_the_first_attempts_withdrawal() {
     for (kind, count) in three_and_five() {
         let other = Rig::shared(kind, count).await;
@@ -171,7 +171,7 @@ async fn owner_retry_survives_the_first_attempts_withdrawal() {
 }
 
 /// Regression test for a bug in another lock library: one connection's second lock overwrote the token of its first.
-#[tokio::test]
+#[apply(simulated)]
 async fn two_locks_of_one_connection_are_both_releasable() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -187,7 +187,7 @@ async fn two_locks_of_one_connection_are_both_releasable() {
 }
 
 /// Regression test for a bug in another lock library: lock tokens were predictable or reused.
-#[tokio::test]
+#[apply(simulated)]
 async fn every_grant_has_a_random_token_of_its_own() {
     const GRANTS: usize = 200;
     let mut seen = HashSet::new();
@@ -229,7 +229,7 @@ fn from_hex(digits: &str) -> Option<[u8; 20]> {
 
 /// Regression test for a bug in another lock library: the retries of one lock command reused the token of its first
 /// attempt.
-#[tokio::test]
+#[apply(simulated)]
 async fn every_attempt_of_one_command_has_a_new_token() {
     let nodes = [ScriptedNode::start(), ScriptedNode::start(), ScriptedNode::start()];
     for (number, node) in nodes.iter().enumerate() {
@@ -251,7 +251,7 @@ async fn every_attempt_of_one_command_has_a_new_token() {
 
 /// Regression test for a bug in another lock library: all lock names were mapped to one fixed key, so unrelated locks
 /// conflicted.
-#[tokio::test]
+#[apply(simulated)]
 async fn two_names_never_conflict() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;

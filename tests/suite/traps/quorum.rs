@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::process::{Command, Output};
-use std::time::Instant;
+use tokio::time::Instant;
 
 use support::{Action, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, ScriptedNode, Value, unique_key};
 use tempfile::TempDir;
@@ -14,7 +14,7 @@ use crate::common::{
 };
 
 /// Regression test for a bug in another lock library: with an even number of primaries, a tied vote was never resolved.
-#[tokio::test]
+#[apply(simulated)]
 async fn an_even_number_of_primaries_refuses_a_split_vote_promptly() {
     for &kind in Kind::all() {
         for count in [2, 4] {
@@ -42,7 +42,7 @@ async fn an_even_number_of_primaries_refuses_a_split_vote_promptly() {
 
 /// Regression test for a bug in another lock library: a tied vote among an even number of primaries was mishandled. In
 /// this test, two clients repeatedly request the lock at the same moment, and at most one may get it.
-#[tokio::test]
+#[apply(simulated)]
 async fn even_number_of_primaries_grants_to_one_client_at_most() {
     for &kind in Kind::all() {
         for count in [2, 4] {
@@ -71,7 +71,7 @@ async fn even_number_of_primaries_grants_to_one_client_at_most() {
 
 /// Regression test for a bug in another lock library: a tied vote was never resolved. Once half of the primaries report
 /// that they lack the lock, the proxy must report it as lost without waiting for the other half.
-#[tokio::test]
+#[apply(simulated)]
 async fn lock_is_lost_once_too_many_primaries_lack_it() {
     for &kind in Kind::all() {
         for count in [2, 4] {
@@ -100,7 +100,7 @@ async fn lock_is_lost_once_too_many_primaries_lack_it() {
 
 /// Regression test for a bug in another lock library: a split vote was never decided. If the replies so far rule out
 /// both a grant and a quorum for any single rival, RLOCK must be refused without waiting for the last primary.
-#[tokio::test]
+#[apply(simulated)]
 async fn silent_primary_that_cannot_decide_is_not_awaited() {
     for &kind in Kind::all() {
         for count in [4, 5] {
@@ -141,7 +141,7 @@ async fn rlock_against(proxy: &Proxy, fleet: &Fleet, taken: usize) -> Value {
 
 /// Regression test for a bug in another lock library: the quorum was computed in floating point, and so required 3 of 3
 /// or 4 of 5 primaries.
-#[tokio::test]
+#[apply(simulated)]
 async fn exactly_the_majority_is_needed_and_enough() {
     for rig in every_rig().await {
         let all = rig.fleet.len();
@@ -155,7 +155,7 @@ async fn exactly_the_majority_is_needed_and_enough() {
 
 /// If the configured quorum is larger than a majority, a lock is granted with exactly that many primaries, and not with
 /// fewer.
-#[tokio::test]
+#[apply(simulated)]
 async fn exactly_the_configured_quorum_is_needed_and_enough() {
     for (&kind, (all, quorum)) in Kind::all().iter().cycle().zip([(3, 3), (5, 4), (5, 5), (4, 4)]) {
         let fleet = Rig::shared(kind, all).await.fleet;
@@ -168,7 +168,7 @@ async fn exactly_the_configured_quorum_is_needed_and_enough() {
 }
 
 /// The default quorum is a majority, for every number of primaries from one to nine.
-#[tokio::test]
+#[apply(simulated)]
 async fn the_quorum_of_one_to_nine_primaries_is_their_majority() {
     for (all, quorum) in (1..).zip([1, 2, 2, 3, 3, 4, 4, 5, 5]) {
         // Nothing listens on these ports.
@@ -178,7 +178,7 @@ async fn the_quorum_of_one_to_nine_primaries_is_their_majority() {
 }
 
 /// Regression test for a bug in another lock library: the quorum was computed from the reachable primaries only.
-#[tokio::test]
+#[apply(simulated)]
 async fn two_of_five_are_no_quorum_however_long_the_others_are_gone() {
     for &kind in Kind::all() {
         let rig = Rig::shared_relayed(kind, 5, &[]).await;
@@ -219,7 +219,7 @@ async fn two_of_five_are_no_quorum_however_long_the_others_are_gone() {
 
 /// Regression test for a bug in another lock library: the quorum was computed from the reachable primaries only. In
 /// this test, three of five primaries have never been reachable.
-#[tokio::test]
+#[apply(simulated)]
 async fn two_of_five_are_no_quorum_when_the_others_never_came() {
     for &kind in Kind::all() {
         let fleet = Rig::shared(kind, 5).await.fleet;
@@ -278,7 +278,7 @@ fn by_file(primaries: &[String], quorum: u64) -> Output {
 
 /// Regression test for a bug in another lock library: a majority granted the lock but one primary returned an error, so
 /// the caller got the error while the primaries kept the lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_quorum_of_grants_is_a_lock_whatever_the_others_answer() {
     for &kind in Kind::all() {
         for count in [3, 5] {
@@ -331,7 +331,7 @@ async fn disturb(rig: &SharedRig, key: &str, places: impl Iterator<Item = usize>
 
 /// Regression test for a bug in another lock library: lock state was read from a single primary, which no longer had
 /// the record.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_stays_held_whichever_primary_denies_it() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -356,7 +356,7 @@ async fn a_lock_stays_held_whichever_primary_denies_it() {
 
 /// Regression test for a bug in another lock library: lock state was read from a single primary, the only one that
 /// still had the record.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_is_free_whichever_primary_still_shows_it() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -376,7 +376,7 @@ async fn a_lock_is_free_whichever_primary_still_shows_it() {
 }
 
 /// Primaries whose copies of a lock expire a few milliseconds apart must still be counted as agreeing on its holder.
-#[tokio::test]
+#[apply(simulated)]
 async fn primaries_whose_records_expire_milliseconds_apart_agree() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;

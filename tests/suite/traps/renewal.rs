@@ -18,7 +18,7 @@ fn lose(relays: &[Relay]) {
 /// lock as held again.
 ///
 /// During a partition the keys on the primaries may outlive the lock's validity. The lock must stay lost even so.
-#[tokio::test]
+#[apply(simulated)]
 async fn lost_lock_is_reported_once_and_never_held_again() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &[("connect_timeout_ms", 1_000)]).await;
@@ -71,7 +71,7 @@ async fn release_all(locks: Vec<(String, String)>, proxies: [&Proxy; 2], seed: u
 /// Regression test for a bug in another lock library: a renewal raced with the release and left the key behind.
 ///
 /// In this test, one primary is unreachable during the acquisition, so its key is created by a repair.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn thousands_of_unlocks_during_renewals_leave_no_key() {
     const CLIENTS: u64 = 10;
     const LOCKS: usize = 60;
@@ -123,7 +123,7 @@ async fn thousands_of_unlocks_during_renewals_leave_no_key() {
 
 /// Regression test for a bug in another lock library: automatic renewal stopped after a failure, without telling the
 /// holder.
-#[tokio::test]
+#[apply(simulated)]
 async fn failed_renewal_is_retried_and_loss_is_reported() {
     for &kind in Kind::all() {
         let rig = Rig::relayed(kind, 3, &[("connect_timeout_ms", 1_000)]).await;
@@ -146,7 +146,7 @@ async fn failed_renewal_is_retried_and_loss_is_reported() {
 }
 
 /// Regression test for a bug in another lock library: automatic renewal could not be stopped.
-#[tokio::test]
+#[apply(simulated)]
 async fn renewal_ends_at_release_disconnect_or_max_lifetime() {
     let rig = Rig::direct(Kind::any(), 3, &[("session.max_lifetime_ms", 4_000)]).await;
     let mut client = rig.proxy.connect().await;
@@ -171,7 +171,7 @@ async fn renewal_ends_at_release_disconnect_or_max_lifetime() {
 
 /// Regression test for a bug in another lock library: a failed extension destroyed a healthy lock. In this test, it
 /// fails because a majority of primaries times out.
-#[tokio::test]
+#[apply(simulated)]
 async fn an_extension_without_a_quorum_leaves_the_lock_as_it_was() {
     let settings = [("node_timeout_ms", 300), ("silence_timeout_ms", 1_000), ("connect_timeout_ms", 1_000)];
     for &kind in Kind::all() {
@@ -210,7 +210,7 @@ async fn an_extension_without_a_quorum_leaves_the_lock_as_it_was() {
 
 /// Regression test for a bug in another lock library: a failed extension destroyed a healthy lock. In this test, it
 /// fails because a majority of primaries returns `OOM`.
-#[tokio::test]
+#[apply(simulated)]
 async fn an_extension_that_primaries_refuse_releases_nothing() {
     let nodes = [scripted(), scripted(), scripted()];
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
@@ -233,7 +233,7 @@ async fn an_extension_that_primaries_refuse_releases_nothing() {
 
 /// Regression test for a bug in another lock library: an extension with a ttl below the remaining one shortened the
 /// lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn an_extension_never_shortens_a_record() {
     let settings = [("node_timeout_ms", 500), ("silence_timeout_ms", 30_000)];
     for &kind in Kind::all() {
@@ -264,7 +264,7 @@ async fn an_extension_never_shortens_a_record() {
 }
 
 /// Regression test for a bug in another lock library: a client mistook an unsolicited push message for a reply.
-#[tokio::test]
+#[apply(simulated)]
 async fn no_loss_push_without_notify() {
     let rig = Rig::direct(Kind::any(), 3, &[]).await;
     let (quiet, notified) = (unique_key("trap46"), unique_key("trap46"));

@@ -4,7 +4,8 @@
 //! ([`Fault`]). A slow *reply* is decided in time, but is queued on its connection behind one that is not
 //! ([`Contested`]).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use support::{ByteClient, Direction, Fault, Fleet, Kind, Proxy, ScriptedNode, Server, Value, eventually, unique_key};
 
@@ -52,7 +53,7 @@ impl Contested {
 
 /// Regression test for a bug in another lock library: an expired lock was granted because its reply was queued behind
 /// others.
-#[tokio::test]
+#[apply(simulated)]
 async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
     for (kind, count) in three_and_five() {
         let (contested, proxy) = Contested::start(kind, count).await;
@@ -80,7 +81,7 @@ async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
 /// Replies from primaries that reach a suspended proxy in time, but are read after `node_timeout_ms`, must not count.
 /// The quarantine is calculated on the assumption that a release never counts an older reply. So is the time after
 /// which a renewal may restore a missing record.
-#[tokio::test]
+#[apply(simulated)]
 async fn replies_read_after_a_suspend_are_too_late() {
     for (kind, count) in three_and_five() {
         let timeout = Duration::from_millis(1_500);
@@ -104,7 +105,7 @@ async fn replies_read_after_a_suspend_are_too_late() {
 
 /// Regression test for a bug in another lock library: an expired lock was granted because the primaries' replies were
 /// slow.
-#[tokio::test]
+#[apply(simulated)]
 async fn grants_that_arrive_after_the_ttl_are_no_lock() {
     for (kind, count) in three_and_five() {
         let rig = Rig::shared_relayed(kind, count, &[]).await;
@@ -129,7 +130,7 @@ async fn grants_that_arrive_after_the_ttl_are_no_lock() {
 
 /// Regression test for a bug in another lock library: the validity of a lock that was won on a retry was measured from
 /// the first attempt.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_won_on_a_late_retry_has_its_full_validity() {
     for (kind, count) in three_and_five() {
         let (contested, _) = Contested::start(kind, count).await;
@@ -157,7 +158,7 @@ async fn a_lock_won_on_a_late_retry_has_its_full_validity() {
 
 /// Regression test for a bug in another lock library: the remaining validity of an extension was not checked when its
 /// reply was queued behind others.
-#[tokio::test]
+#[apply(simulated)]
 async fn extension_stuck_for_longer_than_its_ttl_is_noquorum() {
     for (kind, count) in three_and_five() {
         let (contested, proxy) = Contested::start(kind, count).await;
@@ -183,7 +184,7 @@ async fn extension_stuck_for_longer_than_its_ttl_is_noquorum() {
 
 /// Regression test for a bug in another lock library: the remaining validity of an extension was not checked when the
 /// primaries' replies were slow.
-#[tokio::test]
+#[apply(simulated)]
 async fn extension_slower_than_its_ttl_is_noquorum_and_harmless() {
     for (kind, count) in three_and_five() {
         let rig = Rig::shared_relayed(kind, count, &[]).await;
@@ -209,7 +210,7 @@ async fn extension_slower_than_its_ttl_is_noquorum_and_harmless() {
 
 /// Regression test for a bug in another lock library: a TTL was accepted although the allowance for clock drift
 /// exceeded it.
-#[tokio::test]
+#[apply(simulated)]
 async fn ttl_without_validity_after_drift_is_refused() {
     let nodes = [ScriptedNode::start(), ScriptedNode::start(), ScriptedNode::start()];
     for (factor, smallest) in [("0.01", 4), ("0.5", 6)] {
@@ -236,7 +237,7 @@ async fn ttl_without_validity_after_drift_is_refused() {
 }
 
 /// Regression test for a bug in another lock library: the validity of a tiny TTL underflowed to a huge value.
-#[tokio::test]
+#[apply(simulated)]
 async fn no_tiny_ttl_ever_has_a_validity_beyond_itself() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -270,7 +271,7 @@ async fn all_keep(servers: impl IntoIterator<Item = &Server>, key: &str, ttl: i6
 }
 
 /// Regression test for a bug in another lock library: a TTL in milliseconds was mixed up with one in seconds.
-#[tokio::test]
+#[apply(simulated)]
 async fn every_primary_keeps_the_record_for_the_requested_ttl() {
     for rig in every_rig().await {
         let mut client = rig.proxy.connect().await;
@@ -309,7 +310,7 @@ async fn every_primary_keeps_the_record_for_the_requested_ttl() {
 
 /// Regression test for a bug in another lock library: an acquisition that was rejected for taking too long left the
 /// lock's keys behind.
-#[tokio::test]
+#[apply(simulated)]
 async fn lock_given_up_as_too_slow_is_withdrawn_at_once() {
     for &kind in Kind::all() {
         for count in [3, 5] {

@@ -29,7 +29,7 @@ async fn rivals(kind: Kind, settings: &[(&str, u64)]) -> ([Proxy; 2], [ByteClien
 
 /// Regression test for a bug in another lock library: competing clients retried in lockstep, and so split the votes
 /// again and again.
-#[tokio::test]
+#[apply(simulated)]
 async fn clients_that_split_the_votes_retry_at_random() {
     const ROUNDS: usize = 10;
     for &kind in Kind::all() {
@@ -58,7 +58,7 @@ async fn clients_that_split_the_votes_retry_at_random() {
 }
 
 /// Regression test for a bug in another lock library: a client slept for the retry delay even after its last attempt.
-#[tokio::test]
+#[apply(simulated)]
 async fn refusal_is_answered_at_once_after_the_last_attempt() {
     // A backoff, if there were one, would last about half of this delay on average.
     let settings = [("retry_delay_ms", 10_000), ("attempts", 1)];
@@ -86,7 +86,7 @@ async fn refusal_is_answered_at_once_after_the_last_attempt() {
 
 /// Regression test for a bug in another lock library: competing clients retried in lockstep, and kept splitting the
 /// primaries' votes. In this test, they use WAIT on two different proxies.
-#[tokio::test]
+#[apply(simulated)]
 async fn queues_of_two_proxies_that_split_votes_are_both_served() {
     const SPLITS: u64 = 5;
     for &kind in Kind::all() {
@@ -116,7 +116,7 @@ async fn queues_of_two_proxies_that_split_votes_are_both_served() {
 }
 
 /// Regression test for a bug in another lock library: a disconnected waiter blocked the queue.
-#[tokio::test]
+#[apply(simulated)]
 async fn woken_waiter_checks_the_lock_and_a_dead_one_is_skipped() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 3).await;
@@ -153,7 +153,7 @@ async fn woken_waiter_checks_the_lock_and_a_dead_one_is_skipped() {
 
 /// Regression test for a bug in another lock library: new requests overtook clients that were already waiting for the
 /// lock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn no_newcomer_gets_the_lock_before_the_queue() {
     const QUEUE_LENGTH: usize = 40;
     const NEWCOMERS: usize = 8;
@@ -204,7 +204,7 @@ async fn no_newcomer_gets_the_lock_before_the_queue() {
 
 /// Regression test for a bug in another lock library: releasing an expired lock was treated as an error and retried for
 /// seconds.
-#[tokio::test]
+#[apply(simulated)]
 async fn releasing_an_unheld_lock_returns_0_in_one_round_trip() {
     const DELAY: Duration = Duration::from_millis(800);
     let settings = [("node_timeout_ms", 5_000), ("silence_timeout_ms", 10_000)];
@@ -226,7 +226,7 @@ async fn releasing_an_unheld_lock_returns_0_in_one_round_trip() {
 
 /// Regression test for a bug in another lock library: releasing an expired lock was treated as an error and retried. In
 /// this test, the requests to each primary are counted.
-#[tokio::test]
+#[apply(simulated)]
 async fn releasing_an_unheld_lock_queries_each_primary_once() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let (proxy, key) = (start(patient(nodes.iter().map(ScriptedNode::address))).await, unique_key("trap38"));

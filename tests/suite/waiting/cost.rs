@@ -1,6 +1,7 @@
 //! The cost of waiting: load on the primaries, hand-over latency, and the proxy's memory.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use support::{ByteClient, Fleet, Kind, Proxy, unique_key};
 
@@ -62,7 +63,7 @@ async fn serve(rig: &Rig, waiters: u64) -> (CommandCounts, Duration) {
     (command_counts, took)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn primary_load_per_grant_is_independent_of_queue_length() {
     for &kind in Kind::all() {
         let rig = Rig::direct(kind, 3, &[]).await;
@@ -129,7 +130,7 @@ async fn hand_overs(clients: &mut [ByteClient; 2], key: &str) -> Duration {
 
 /// Measures how long a released lock takes to reach the next waiter, and how long an uncontended RLOCK takes. The
 /// timings are printed but not asserted, because they depend on the machine's load.
-#[tokio::test]
+#[apply(simulated)]
 async fn a_hand_over_takes_about_as_long_as_an_uncontended_lock() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;

@@ -10,7 +10,7 @@ use tokio::process::Command;
 use super::{Held, LONG, Pair, Watch, queued, release};
 use crate::common::{LONGEST_TTL, Lock, granted, outlive, patient, start};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn disconnected_waiter_leaves_the_queue_at_once() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -65,7 +65,7 @@ async fn waiter_behind_a_dead_client_is_served() {
 
 /// While an RLOCK waits, the proxy keeps reading that client's input until its buffer is full, even beyond the limit on
 /// pipelined commands, so that it notices a disconnect.
-#[tokio::test]
+#[apply(simulated)]
 async fn disconnect_is_seen_behind_a_full_pipeline() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("limits.pipeline_depth", 2)).await;
@@ -82,7 +82,7 @@ async fn disconnect_is_seen_behind_a_full_pipeline() {
     release(&mut holder, &key, &lock).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn disconnect_is_seen_behind_the_last_command() {
     let pair = Pair::start(Kind::any()).await;
     let Held { mut watch, key, mut holder, lock } = pair.held("quit").await;
@@ -96,7 +96,7 @@ async fn disconnect_is_seen_behind_the_last_command() {
     release(&mut holder, &key, &lock).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn expired_wait_is_answered_null() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -117,7 +117,7 @@ async fn expired_wait_is_answered_null() {
 }
 
 /// Validity is measured from the successful attempt, not from the start of the wait.
-#[tokio::test]
+#[apply(simulated)]
 async fn lock_granted_after_a_wait_has_its_full_validity() {
     let pair = Pair::start(Kind::any()).await;
     let Held { mut watch, key, mut holder, lock } = pair.held("whole").await;
@@ -129,7 +129,7 @@ async fn lock_granted_after_a_wait_has_its_full_validity() {
     assert!(watch.counter("rlock_usec_p999").await < 2_500_000, "waiting is no measure of the proxy's speed");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn waiter_limits_are_enforced() {
     let fleet = shared(Kind::any(), 3).await;
     let limits = [("limits.waiters", 3), ("limits.waiters_per_key", 2)];
@@ -182,7 +182,7 @@ async fn shutdown_ends_every_wait() {
     assert_eq!(proxy.wait_exit().await.code(), Some(0));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn waiting_client_is_not_idle() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("limits.idle_timeout_ms", 1_000)).await;

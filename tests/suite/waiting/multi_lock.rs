@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use super::{LONG, Pair, queued, release};
 use crate::common::{LONGEST_TTL, Lock, granted, no_primary_holds, patient, quit, start};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_wait_is_granted_when_all_locks_are_free() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -39,7 +39,7 @@ async fn rmlock_wait_is_granted_when_all_locks_are_free() {
 
 /// Clients that wait with RMLOCK for overlapping keys, in any order and through two proxies, cannot deadlock: no client
 /// holds one lock while it waits for another.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn overlapping_waits_never_deadlock() {
     const CLIENTS: usize = 6;
     const ROUNDS: usize = 10;
@@ -73,7 +73,7 @@ async fn overlapping_waits_never_deadlock() {
 }
 
 /// The primaries deny the proxy one of the keys.
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_waiter_that_fails_on_one_key_leaves_the_other_to_others() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     for server in fleet.iter() {
@@ -87,7 +87,7 @@ async fn rmlock_waiter_that_fails_on_one_key_leaves_the_other_to_others() {
     granted(&proxy.command(&["RLOCK", "open", LONGEST_TTL, "WAIT", LONG]).await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_owner_takes_over_past_the_queues() {
     let pair = Pair::start(Kind::any()).await;
     let [mut watch, _] = pair.watches().await;
@@ -105,7 +105,7 @@ async fn rmlock_owner_takes_over_past_the_queues() {
     assert!(Lock::of(&waiting.read_reply().await).is_some());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn waiter_gets_its_fence_number() {
     let pair = Pair::start(Kind::any()).await;
     let [mut watch, _] = pair.watches().await;
@@ -121,7 +121,7 @@ async fn waiter_gets_its_fence_number() {
 
 /// A session lock granted after a wait is bound to its connection like any other, and passes to the next waiter on
 /// QUIT.
-#[tokio::test]
+#[apply(simulated)]
 async fn session_lock_goes_to_the_next_waiter_on_quit() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -140,7 +140,7 @@ async fn session_lock_goes_to_the_next_waiter_on_quit() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rinspect_shows_the_number_of_waiters() {
     let pair = Pair::start(Kind::any()).await;
     let mut watches = pair.watches().await;

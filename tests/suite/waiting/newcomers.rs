@@ -19,7 +19,7 @@ async fn occupied(key: &str) -> ([ScriptedNode; 3], Proxy) {
     (nodes, proxy)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rlock_without_wait_is_answered_by_the_queue() {
     const NEWCOMERS: usize = 500;
     let (nodes, proxy) = occupied("job").await;
@@ -41,7 +41,7 @@ async fn rlock_without_wait_is_answered_by_the_queue() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rlock_during_the_queues_first_attempt_awaits_its_end() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
@@ -62,7 +62,7 @@ async fn rlock_during_the_queues_first_attempt_awaits_its_end() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rlock_without_wait_gets_the_queues_noquorum() {
     let (nodes, proxy) = occupied("job").await;
     nodes.iter().take(2).for_each(|node| on_acquire(node, Action::error("OOM command not allowed")));
@@ -73,7 +73,7 @@ async fn rlock_without_wait_gets_the_queues_noquorum() {
     assert_eq!(shown.iter().filter(|(_, reason)| reason == "out of memory").count(), 2, "{newcomer:?}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn owner_takes_over_its_lock_past_the_queue() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -100,7 +100,7 @@ async fn owner_takes_over_its_lock_past_the_queue() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn owner_that_is_no_holder_does_not_jump_the_queue() {
     let (nodes, proxy) = occupied("job").await;
     let mut watch = Watch::on(&proxy).await;
@@ -118,7 +118,7 @@ async fn owner_that_is_no_holder_does_not_jump_the_queue() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn owner_gets_noquorum_when_its_lock_cannot_be_checked() {
     let (nodes, proxy) = occupied("job").await;
     let mut watch = Watch::on(&proxy).await;
@@ -128,7 +128,7 @@ async fn owner_gets_noquorum_when_its_lock_cannot_be_checked() {
     assert_eq!(reasons(&reply).1.iter().filter(|(_, reason)| reason == "loading").count(), 2, "{reply:?}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn wait_0_does_not_wait() {
     let (nodes, proxy) = occupied("job").await;
     let mut client = proxy.connect().await;
@@ -144,7 +144,7 @@ async fn wait_0_does_not_wait() {
 }
 
 /// An RLOCK without WAIT awaits the first attempt of an RMLOCK, which fails on its other key.
-#[tokio::test]
+#[apply(simulated)]
 async fn rlock_gets_the_key_that_an_earlier_rmlock_gives_up() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[]).await;
     let (free, taken) = (unique_key("free"), unique_key("held"));

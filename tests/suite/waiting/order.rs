@@ -12,7 +12,7 @@ use crate::common::{LONGEST_TTL, Lock, Rig, granted, no_primary_holds};
 /// Number of waiters on each of the two proxies.
 const CLIENTS: usize = 500;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn thousand_waiters_of_two_proxies_are_served_in_order() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -59,7 +59,7 @@ async fn thousand_waiters_of_two_proxies_are_served_in_order() {
 }
 
 /// Clients on both proxies release the lock and immediately request it again. Neither proxy's queue starves the other.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn busy_queue_yields_to_the_other_proxys_queue() {
     const EACH: usize = 3;
     const ENOUGH: usize = 60;
@@ -88,7 +88,7 @@ async fn busy_queue_yields_to_the_other_proxys_queue() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn queues_for_different_locks_are_independent() {
     let rig = Rig::shared(Kind::any(), 3).await;
     let keys = [unique_key("apart"), unique_key("apart")];
@@ -103,7 +103,7 @@ async fn queues_for_different_locks_are_independent() {
 }
 
 /// Commands sent after a WAIT do not run until it ends; commands sent before it are not delayed.
-#[tokio::test]
+#[apply(simulated)]
 async fn commands_after_a_wait_run_when_it_has_ended() {
     let pair = Pair::start(Kind::any()).await;
     let [mut watch, _] = pair.watches().await;

@@ -7,7 +7,7 @@ use crate::common::{LONGEST_TTL, PROXY, Rig, granted, on_acquire, patient, reaso
 
 /// A queue survives the loss of the quorum and is served when the quorum returns, even if the restarted servers have
 /// lost the held lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn queue_is_served_when_lost_primaries_return() {
     for &kind in Kind::all() {
         let mut rig = Rig::restarting(kind, 3, &[("node_timeout_ms", 500)]).await;
@@ -40,7 +40,7 @@ async fn queue_is_served_when_lost_primaries_return() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn expired_wait_is_answered_by_the_last_attempt() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
@@ -63,7 +63,7 @@ async fn expired_wait_is_answered_by_the_last_attempt() {
 }
 
 /// Waiting clients are served on the replies of the other primaries, without waiting for one that does not answer.
-#[tokio::test]
+#[apply(simulated)]
 async fn silent_primary_does_not_delay_the_queue() {
     let rig = Rig::shared_relayed(Kind::any(), 3, &[]).await;
     let mut watch = Watch::on(&rig.proxy).await;
@@ -75,7 +75,7 @@ async fn silent_primary_does_not_delay_the_queue() {
         clients.push(queued(&rig.proxy, &mut watch, waiters_ahead, &key, &[]).await);
     }
     rig.relays[0].set_both(support::Fault::BlackHole);
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     release(&mut holder, &key, &lock).await;
     for client in &mut clients {
         lock = granted(&client.read_reply().await);
@@ -87,7 +87,7 @@ async fn silent_primary_does_not_delay_the_queue() {
 
 /// One primary is down, and another may not vote because the proxy cannot write the list of member primaries to it, so
 /// there is no quorum. This can last indefinitely, so the head of the wait queue must not retry in a tight loop.
-#[tokio::test]
+#[apply(simulated)]
 async fn queue_without_a_quorum_does_not_busy_loop() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     drop(start(patient(nodes.iter().map(ScriptedNode::address))).await);

@@ -5,7 +5,7 @@ use support::{ByteClient, Kind, Value, shared, unique_key};
 use super::{Held, LONG, Pair, Watch, queued, release};
 use crate::common::{LONGEST_TTL, granted, patient, start};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_order_is_kept_over_reconnects() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -31,7 +31,7 @@ async fn the_order_is_kept_over_reconnects() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn next_waiter_is_served_while_a_client_is_disconnected() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -52,7 +52,7 @@ async fn next_waiter_is_served_while_a_client_is_disconnected() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rmlock_waiter_keeps_its_position_too() {
     let pair = Pair::start(Kind::any()).await;
     let Held { mut watch, key, mut holder, lock } = pair.held("several").await;
@@ -75,7 +75,7 @@ async fn rmlock_waiter_keeps_its_position_too() {
 
 /// A disconnected waiter does not count towards the maximum number of waiters, and may be rejected by that limit when
 /// it reconnects.
-#[tokio::test]
+#[apply(simulated)]
 async fn returning_waiter_is_subject_to_the_waiter_limit() {
     let fleet = shared(Kind::any(), 3).await;
     let proxy = start(patient(fleet.addresses()).set("limits.waiters", 2)).await;

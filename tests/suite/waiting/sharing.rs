@@ -2,7 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use support::{ByteClient, Kind, Value, eventually, unique_key};
 use tokio::task::JoinSet;
@@ -10,7 +11,7 @@ use tokio::task::JoinSet;
 use super::{LONG, Pair, Watch, queued, release};
 use crate::common::{LONGEST_TTL, granted, patient, start};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn adjacent_readers_are_granted_together_without_overtaking() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -43,7 +44,7 @@ async fn adjacent_readers_are_granted_together_without_overtaking() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_hundred_readers_are_granted_before_the_first_releases() {
     let pair = Pair::start(Kind::any()).await;
     let mut held = pair.held("sharing").await;
@@ -89,7 +90,7 @@ fn readers(pair: &Pair, key: &str, ttl: &'static str, is_over: &Arc<AtomicBool>)
 
 /// Readers continuously hold the lock through two proxies, and a writer waits at a third. The writer waits only for the
 /// readers that were granted before those two proxies learned of it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn continuous_readers_do_not_starve_a_writer() {
     const TTL: &str = "2000";
     for &kind in Kind::all() {
@@ -136,7 +137,7 @@ async fn continuous_readers_do_not_starve_a_writer() {
 
 /// Exclusive holders follow each other continuously through one proxy, while a client of another proxy waits for a
 /// shared lock. That client must still get its turn.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[apply(simulated)]
 async fn continuous_writers_do_not_starve_a_reader() {
     let pair = Pair::start(Kind::any()).await;
     let (key, is_over) = (unique_key("sharing"), Arc::new(AtomicBool::new(false)));

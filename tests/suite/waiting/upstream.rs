@@ -15,7 +15,7 @@ async fn before_an_upstream(kind: Kind) -> (Server, Proxy) {
     (upstream, start(options).await)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn nothing_after_a_wait_is_relayed_before_it_has_ended() {
     for &kind in Kind::all() {
         let (upstream, proxy) = before_an_upstream(kind).await;
@@ -38,7 +38,7 @@ async fn nothing_after_a_wait_is_relayed_before_it_has_ended() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn disconnect_is_seen_during_a_wait() {
     let (upstream, proxy) = before_an_upstream(Kind::any()).await;
     let mut watch = Watch::on(&proxy).await;
@@ -61,7 +61,7 @@ async fn disconnect_is_seen_during_a_wait() {
 
 /// When the upstream server dies, a waiting client that had connection state there (such as SELECT) is disconnected
 /// without a reply, since its wait neither timed out nor was refused. A client without such state keeps waiting.
-#[tokio::test]
+#[apply(simulated)]
 async fn lost_upstream_ends_the_wait_that_had_state_there() {
     let (mut upstream, proxy) = before_an_upstream(Kind::any()).await;
     let mut watch = Watch::on(&proxy).await;

@@ -1,14 +1,15 @@
 //! How the head of the queue learns that the lock is free: from a release through this proxy, from another proxy's
 //! notice, or without any notice.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 use support::{Action, Fleet, Kind, Proxy, Relay, ScriptedNode, Value, eventually, shared, unique_key};
 
 use super::{LONG, Pair, Watch, queued, release};
 use crate::common::{LONGEST_TTL, Lock, Rig, SharedRig, granted, occupy, patient, relays, scripted, start, take};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn release_through_one_proxy_wakes_the_others_queue() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -31,7 +32,7 @@ async fn release_through_one_proxy_wakes_the_others_queue() {
 }
 
 /// A proxy announces a lock's release over pub/sub only if another proxy has clients waiting for the lock.
-#[tokio::test]
+#[apply(simulated)]
 async fn release_without_waiters_publishes_nothing() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let addresses = || nodes.iter().map(ScriptedNode::address);
@@ -59,7 +60,7 @@ async fn release_without_waiters_publishes_nothing() {
 
 /// The pub/sub messages with which proxies coordinate waiters name the lock without `key_prefix`. The channel name has
 /// the prefix instead.
-#[tokio::test]
+#[apply(simulated)]
 async fn key_prefix_separates_the_notices_of_two_sets() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set("key_prefix", "blue:")).await;
@@ -83,7 +84,7 @@ async fn key_prefix_separates_the_notices_of_two_sets() {
 
 /// Without a release, the first waiter retries when the holder's records expire. This test only measures the delay; the
 /// simulation tests prove, on a virtual clock, that the retry does not depend on periodic polling.
-#[tokio::test]
+#[apply(simulated)]
 async fn waiter_gets_an_unreleased_lock_when_it_expires() {
     const TTL: &str = "2000";
     for &kind in Kind::all() {
@@ -115,7 +116,7 @@ async fn majority_free_at(fleet: &Fleet, key: &str) -> Instant {
 
 /// A Redlock library takes and releases a lock directly on the primaries, so no proxy is notified. A waiting client
 /// must still get the lock, because its proxy retries periodically.
-#[tokio::test]
+#[apply(simulated)]
 async fn release_by_a_library_is_found_by_retrying() {
     for &kind in Kind::all() {
         let fleet = shared(kind, 3).await;
@@ -139,7 +140,7 @@ async fn release_by_a_library_is_found_by_retrying() {
 
 /// The holder's record has no expiry, so the proxy cannot predict when the lock will be free. It must keep retrying for
 /// a waiting client anyway.
-#[tokio::test]
+#[apply(simulated)]
 async fn waiter_retries_behind_a_record_without_expiry() {
     let rig = Rig::shared(Kind::any(), 3).await;
     let key = unique_key("endless");
@@ -181,7 +182,7 @@ async fn without_notices(fleet: &Fleet, settings: &[(&str, u64)]) -> (Vec<Relay>
     (relays, proxy, subscriptions)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn release_with_a_lost_notice_is_found_by_retrying() {
     for &kind in Kind::all() {
         let pair = Pair::start(kind).await;
@@ -212,7 +213,7 @@ async fn release_with_a_lost_notice_is_found_by_retrying() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn dead_subscription_is_replaced() {
     let settings = [("node_timeout_ms", 500), ("silence_timeout_ms", 1_000), ("probe_interval_ms", 100)];
     let pair = Pair::start(Kind::any()).await;
@@ -240,7 +241,7 @@ async fn dead_subscription_is_replaced() {
 
 /// If a server denies SUBSCRIBE, the proxy logs that once per primary, and wait queues keep working without release
 /// notifications.
-#[tokio::test]
+#[apply(simulated)]
 async fn refused_subscription_does_not_stop_waiters() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     for node in &nodes {

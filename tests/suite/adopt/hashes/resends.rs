@@ -69,7 +69,7 @@ impl Stage {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn lost_replies_change_a_count_at_most_once() {
     let stage = Stage::start(|options| options.set("node_timeout_ms", 1_000)).await;
     let entry = stage.proxy.command(&["SCRIPT", "LOAD", ENTER]).await.text();
@@ -101,7 +101,7 @@ async fn lost_replies_change_a_count_at_most_once() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn only_clients_that_resend_correctly_are_asked_to() {
     let stage = Stage::start(|options| options).await;
     let (key, entry) = (stage.entered(2).await, digest(&stage.upstream, ENTER).await);
@@ -122,7 +122,7 @@ async fn only_clients_that_resend_correctly_are_asked_to() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn no_count_change_starts_after_its_client_may_have_given_up() {
     let stage = Stage::start(|options| options).await;
     // First the read is slow, then the promise.
@@ -140,7 +140,7 @@ async fn no_count_change_starts_after_its_client_may_have_given_up() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_latch_outlives_the_upstream_and_the_proxy() {
     let (Front { primaries, mut upstream, proxy }, key) = (Front::start(Kind::any()).await, lock());
     let other = start(adopting(primaries.addresses(), &upstream)).await;

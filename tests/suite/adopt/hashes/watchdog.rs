@@ -18,7 +18,7 @@ async fn renew(proxy: &Proxy, keys: &[String]) -> Vec<i64> {
     proxy.command(&words).await.items().iter().map(Value::integer).collect()
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_batch_renews_each_lock_where_it_is() {
     let (fleet, _upstream, proxy) = with_long_locks(Kind::any()).await;
     let keys: Vec<String> = (0..150).map(|index| if index % 2 == 0 { lock() } else { unique_key("plain") }).collect();
@@ -43,7 +43,7 @@ async fn a_batch_renews_each_lock_where_it_is() {
     assert_eq!(renew(&proxy, &[keys[6].clone(), keys[0].clone(), keys[6].clone()]).await, [1, 0, 1]);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_undecided_renewal_keeps_the_watchdog_running() {
     let ((mut fleet, mut upstream, proxy), keys) = (with_long_locks(Kind::any()).await, [lock(), unique_key("plain")]);
     let single = async || proxy.command(&["EVALSHA", SINGLE, "1", &keys[0], "59000", "me"]).await;
@@ -58,7 +58,7 @@ async fn an_undecided_renewal_keeps_the_watchdog_running() {
     assert_eq!(proxy.counter("adopted_renewals_undecided").await, 3);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn ping_is_answered_without_the_upstream_if_that_is_configured() {
     let Front { primaries, mut upstream, .. } = Front::start(Kind::any()).await;
     let proxy = start(adopting(primaries.addresses(), &upstream)).await;

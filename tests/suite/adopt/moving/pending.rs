@@ -54,7 +54,7 @@ async fn locks_move_from_an_upstream_with_hash_slots() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_script_that_was_loaded_once_outlives_a_rolling_restart() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let mut proxies = [start(relaying(&fleet)).await, start(relaying(&fleet)).await];

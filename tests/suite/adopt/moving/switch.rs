@@ -1,7 +1,7 @@
 //! `adopt switch` checks every proxy first, and stores its switch on the primaries.
 
 use std::cell::Cell;
-use std::time::Instant;
+use tokio::time::Instant;
 
 use futures_util::future::join_all;
 use support::{Feature, Fleet, Kind, Proxy, Value, eventually};
@@ -212,7 +212,7 @@ async fn a_move_goes_on_beside_the_previous_release() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_switch_holds_for_the_replacement_of_its_upstream() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     let first = start(pending(&fleet)).await;

@@ -14,7 +14,7 @@ async fn linked(fleet: &Fleet, max_ttl_ms: u64) -> (Relay, Proxy) {
     (link, proxy)
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn locks_go_on_while_the_upstream_is_silent_or_gone() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
@@ -62,7 +62,7 @@ async fn a_client_keeps_its_connection_and_its_lock_through_a_failover_of_the_up
     eventually(has_shadow, "a shadow on the new master").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_lock_from_before_the_move_gets_no_second_holder_at_a_proxy_that_is_cut_off() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     assert!(takes_directly(&fleet[3], "lock:leader").await);
@@ -77,7 +77,7 @@ async fn a_lock_from_before_the_move_gets_no_second_holder_at_a_proxy_that_is_cu
     assert_eq!(take(&proxy, "job:unmarked", "me").await, Value::ok());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_renewal_on_the_upstream_marks_its_pattern_until_the_lock_may_have_ended() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let (link, cut_off) = linked(&fleet, 3_000).await;
@@ -94,7 +94,7 @@ async fn a_renewal_on_the_upstream_marks_its_pattern_until_the_lock_may_have_end
     assert!(!fleet[3].exists("lock:leader").await);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_stall_of_the_proxy_is_no_silence_of_the_upstream() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let (link, proxy) = linked(&fleet, 60_000).await;
@@ -112,7 +112,7 @@ async fn a_stall_of_the_proxy_is_no_silence_of_the_upstream() {
     assert!(client.read_reply().await.is_null());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_refused_take_without_an_expiry_leaves_no_mark() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
@@ -123,7 +123,7 @@ async fn a_refused_take_without_an_expiry_leaves_no_mark() {
     assert_eq!(proxy.command(&["EXPIRE", "lock:a", "50"]).await, Value::Integer(1));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_pattern_that_is_adopted_again_is_marked_for_the_locks_in_between() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let link = Relay::start(fleet[3].address());

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::{adopting, release, take, takes_directly, vanishes};
 use crate::common::{granted, start};
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rlock_waits_for_a_lock_that_lives_on_the_upstream() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     assert!(takes_directly(&fleet[3], "lock:leader").await);
@@ -30,7 +30,7 @@ async fn rlock_waits_for_a_lock_that_lives_on_the_upstream() {
     assert_eq!(proxy.command(&["SETNX", "lock:leader", "me"]).await, Value::Integer(0));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn rlock_needs_the_upstream_only_while_the_pattern_is_marked() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet).set("adopt", "lock:*,job:*")).await;
@@ -41,7 +41,7 @@ async fn rlock_needs_the_upstream_only_while_the_pattern_is_marked() {
     assert!(proxy.command(&["RLOCK", "lock:a", "30000"]).await.is_error_with("UPSTREAMDOWN"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_locks_only_address_sees_a_lock_in_any_database() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let port = free_port();
@@ -60,7 +60,7 @@ async fn a_locks_only_address_sees_a_lock_in_any_database() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_script_that_builds_its_command_excludes_rlock() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
@@ -74,7 +74,7 @@ async fn a_script_that_builds_its_command_excludes_rlock() {
 }
 
 /// The `SETNX` is slow on its way to the upstream, so `RLOCK` often looks there too early.
-#[tokio::test]
+#[apply(simulated)]
 async fn of_an_rlock_and_a_setnx_at_once_at_most_one_wins() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let distant = Relay::start(fleet[3].address());

@@ -18,7 +18,7 @@ async fn assert_serves(options: ProxyOptions) {
     assert_eq!(start(options).await.command(&["SET", "data", "text"]).await, Value::ok());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_pattern_cannot_be_dropped_while_its_lock_is_held() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
@@ -37,7 +37,7 @@ async fn a_pattern_cannot_be_dropped_while_its_lock_is_held() {
     assert_serves(lacking(&fleet)).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn an_earlier_configuration_is_refused_also_without_shadows() {
     for has_shadows in [true, false] {
         let fleet = Fleet::start(Kind::any(), 4).await;
@@ -52,7 +52,7 @@ async fn an_earlier_configuration_is_refused_also_without_shadows() {
     }
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_switched_pattern_waits_for_a_proxy_that_lacks_it() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(lacking(&fleet).set("adopt_pending", "lock:*")).await;
@@ -64,7 +64,7 @@ async fn a_switched_pattern_waits_for_a_proxy_that_lacks_it() {
     assert_eq!(proxy.counter("adopt_differing_proxies").await, 1);
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_switch_reports_a_known_proxy_that_lacks_its_pattern() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let pending = || lacking(&fleet).set("adopt_pending", "lock:*");
@@ -77,7 +77,7 @@ async fn a_switch_reports_a_known_proxy_that_lacks_its_pattern() {
     assert!(line.contains("lock:*") && line.contains(&old.port().to_string()), "{line}");
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn one_stranded_lock_is_found_among_many_others() {
     const LOCKS: usize = 600;
     let fleet = Fleet::start(Kind::any(), 4).await;
@@ -93,7 +93,7 @@ async fn one_stranded_lock_is_found_among_many_others() {
     assert_refused(lacking(&fleet).set("adopt", "lock:job:*"), "lock:sole").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn the_only_proxy_needs_its_pattern_after_a_crash() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let prefixed = |options: ProxyOptions| options.set("key_prefix", "a*b:");
@@ -121,7 +121,7 @@ async fn a_missing_pattern_is_found_on_a_cluster() {
     assert_refused(lacking, "lock:a").await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_proxy_that_strands_no_holder_starts() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     let proxy = start(adopting(&fleet)).await;
@@ -139,7 +139,7 @@ async fn a_proxy_that_strands_no_holder_starts() {
     assert_serves(lacking(&fleet)).await;
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_proxy_relays_although_no_primary_answers() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     start(adopting(&fleet)).await.wait_ready().await;
@@ -151,7 +151,7 @@ async fn a_proxy_relays_although_no_primary_answers() {
     assert_eq!(proxy.command(&["SET", "data", "text"]).await, Value::ok());
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn a_start_with_unchanged_patterns_scans_no_primary() {
     for options in [lacking, adopting] {
         let fleet = Fleet::start(Kind::any(), 4).await;

@@ -55,7 +55,7 @@ async fn a_user_who_may_not_write_frees_no_lock() {
     assert_eq!(reader.call(&["GET", "lock:a"]).await, Value::bulk("me"));
 }
 
-#[tokio::test]
+#[apply(simulated)]
 async fn without_the_upstream_each_connection_of_a_user_has_the_rights_that_it_has_shown() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
