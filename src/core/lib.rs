@@ -12,8 +12,7 @@
 //! needed, but not that the engine follows it.
 //!
 //! - **Acquire.** Assumptions: 1, 3, 4. Code: `AcquireTally::poll`, `Validity::at`. Canaries: `Canary::QuorumOfHalf`,
-//!   `Canary::OneServerVotesTwice`, `Canary::ValidityWithoutElapsed`, `Canary::NoDrift`, `Canary::SharedEndOfTheLast`,
-//!   `SharingRules::CountedPerPrimary`.
+//!   `Canary::OneServerVotesTwice`, `Canary::ValidityWithoutElapsed`, `Canary::NoDrift`, `Canary::SharedEndOfTheLast`.
 //! - **Extend.** Assumptions: 1, 3, 4. Code: `ExtendTally::poll`. Canaries: `Canary::ExtendWithoutGreaterThan`,
 //!   `Rules::ExtensionCreates`.
 //! - **Renew a session lock.** Assumptions: 1, 3, 4. Code: `Coordinator::submit_extension`. Canary:
@@ -28,9 +27,7 @@
 //! - **Release.** Assumptions: 1, 2. Code: `Coordinator::release`, `DeleteReason::Requested`. Canary:
 //!   `Canary::ReleasedAtTheEndOfTheStream`.
 //! - **Release an adopted lock.** Assumptions: 1 to 4. Code: `Coordinator::end_grant`, `Coordinator::finish_deletes`,
-//!   `AdoptedRecord::release_token`, `Precedence::may_change`. Canaries: `ReleaseRules::NoTombstone`,
-//!   `ReleaseRules::WrittenAfterReply`, `ReleaseRules::DroppedAfterQuorum`, `ReleaseRules::NotCopied`,
-//!   `ReleaseRules::NoVersionGuard`, and the other variants of that type.
+//!   `AdoptedRecord::release_token`, `Precedence::may_change`. No canary covers its tombstones.
 //! - **Withdraw.** Assumption: 2. Code: `AcquireTally::withdraw_from`, `DeleteReason::Undelivered`. Canaries:
 //!   `Canary::TokenReused`, `Canary::BareValue`, `Canary::TakeOverWithdrawnWhereSigned`.
 //! - **Repair.** Assumptions: 2 to 4. Code: `Repair::restore`, `RepairTally::outranks_blockers`,

@@ -4,7 +4,7 @@
 //! reply depends on it unless the proposal is chosen.
 //!
 //! A release could skip the promises too, under a ballot 0 that belongs to the granting proxy. But if its record is outdated, it
-//! then leaves a tombstone on a member that lags, and the live grant on a bare majority. `tests/model` shows that.
+//! then leaves a tombstone on a member that lags, and the live grant on a bare majority.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
