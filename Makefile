@@ -73,23 +73,26 @@ check: $(if $(CRATE),,clippy) ## the inner loop, without servers: `clippy`, unit
 ifdef CRATE
 	$(CARGO) fmt --package $(CRATE) --check
 	$(CARGO) clippy --locked --package $(CRATE) --all-targets -- -D warnings
-	@$(few_worlds) $(CARGO) test --locked --package $(CRATE) $(if $(filter simulation,$(CRATE)),--tests,--lib) -- --skip on_real_servers $(skipped)
+	@$(few_worlds) $(CARGO) test --locked --package $(CRATE) --lib -- --skip on_real_servers $(skipped)
 else
-	@$(few_worlds) $(quick) --lib --test simulation -- --skip on_real_servers $(skipped)
+	@$(few_worlds) $(quick) --lib -- --skip on_real_servers $(skipped)
 endif
 
 .PHONY: test
-# Most tests wait for servers and use little CPU.
-test: export RUST_TEST_THREADS ?= 12
-test: setup ## unit tests, the simulation, and every feature on real servers (7 min cold); ONLY="refill:: grace::" selects tests by prefix
-	@$(more_descriptors); $(test_environment) $(few_worlds) $(quick) --tests -- $(ONLY) $(skipped)
+# Tests with real processes mostly wait. The simulated ones would take the cores from them, so they run first.
+test: real_threads := $(or $(RUST_TEST_THREADS),10)
+test: setup ## unit tests, the simulation, and real servers (8 min cold); ONLY="refill:: grace::" selects tests by prefix
+	@status=0; $(more_descriptors); export $(test_environment) $(few_worlds); \
+	$(if $(ONLY),,$(quick) --test suite -- ::simulated $(skipped) || status=1;) \
+	$(quick) --tests -- --test-threads $(real_threads) $(or $(ONLY),--skip ::simulated) $(skipped) || status=1; \
+	exit $$status
 
 .PHONY: test-long
 test-long: export RUST_TEST_THREADS ?= 8
 test-long: setup ## the long tests and the models, optimized
 	@status=0; $(more_descriptors); export $(test_environment); \
-	$(quick) --exclude redlock-core --exclude redlock-proxy-client --lib -- $(long) $(portable) || status=1; \
-	$(optimized) $(light:%=--exclude %) --tests -- --skip random_worlds || status=1; \
+	$(quick) --exclude redlock-core --exclude redlock-proxy-client --exclude simulation --lib -- $(long) $(portable) || status=1; \
+	$(optimized) $(light:%=--exclude %) --exclude simulation --tests || status=1; \
 	$(optimized) --doc || status=1; \
 	$(optimized) --test suite -- $(long) $(portable) || status=1; \
 	REDLOCK_SHARING=1 $(optimized) --test suite -- relay:: $(portable) || status=1; \
@@ -105,18 +108,16 @@ test-linux: root setup-linux ## the tests that need root, namespaces, Linux or i
 	exit $$status
 
 .PHONY: worlds
-worlds: ## 1,000 random simulated worlds, or REDLOCK_SEEDS= (5 min, once built)
-	$(optimized) --test simulation -- random_worlds
+worlds: setup ## the simulation's own tests, optimized, with 1,000 random worlds or REDLOCK_SEEDS= (7 min, once built)
+	$(test_environment) $(CARGO) test --locked --profile optimized --package simulation
 
-# What `test-long`, `worlds` and `cross` need, for CI to build while other tests wait for their servers.
-.PHONY: build-long
-build-long:
-	$(optimized) $(light:%=--exclude %) --tests --no-run
-	$(optimized) --test suite --no-run
-	$(cross)
+.PHONY: test-real
+test-real: export RUST_TEST_THREADS ?= 8
+test-real: setup ## the suite's simulated tests, on real processes instead
+	@$(more_descriptors); $(test_environment) REDLOCK_REAL=1 $(optimized) --test suite -- ::simulated $(portable)
 
 .PHONY: test-all
-test-all: root test test-long test-linux worlds ## `test`, `test-long`, `test-linux` and `worlds` (needs root; 27 min cold)
+test-all: root test test-long test-linux test-real worlds cross ## what a release must pass, beside CI (needs root)
 
 # The Rust example calls cargo, which would inherit the variables of `cargo run`. Since ring's build script watches
 # those, ring and all its dependents would be rebuilt, and then once more by the next build.

@@ -1,4 +1,4 @@
-# All of `.ci/run`, the fuzzer, and the tests on Dragonfly. Both jobs need root.
+# All of `.ci/run` and `make test-all`, the fuzzer, and the tests on Dragonfly. Both jobs need root.
 name: nightly
 
 on:
@@ -35,6 +35,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
+      - run: .ci/tests test-all
       - run: make fuzz SECONDS=60
 
   dragonfly:
@@ -43,7 +44,7 @@ jobs:
       matrix:
         threads: [1, 4]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
