@@ -23,7 +23,7 @@ use redlock_core::lock::{Token, Validity};
 use crate::integer::{wire_length, write_bulk, write_header, write_line};
 
 /// The protocol version of a connection, selected with `HELLO`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Version {
     /// The initial version of every connection.
     #[default]

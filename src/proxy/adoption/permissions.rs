@@ -39,7 +39,7 @@ pub(super) struct Permissions {
 impl Permissions {
     /// Whether the client may use `key` while the upstream cannot check that.
     pub(super) fn allows(&self, link: &UpstreamLink, key: &[u8], switches: &Switches) -> bool {
-        let Some(user) = &link.user else { return true };
+        let Some(user) = &link.user else { return link.is_user_known };
         let is_allowed = |name: &[u8]| self.verdict(user, name) == Some(true);
         switches.of(key).any(|pattern| is_allowed(&pattern.text)) || is_allowed(key)
     }

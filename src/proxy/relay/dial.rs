@@ -29,7 +29,7 @@ const UNCHECKED_SOCKET: &str = "Dragonfly checks no login on a Unix socket. Use 
 
 /// Client settings that the handshake replays on a new connection. The client made them on an earlier connection, or
 /// while the upstream was unreachable.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectOptions {
     /// The protocol version negotiated with the client.
     pub version: Version,
@@ -57,7 +57,7 @@ impl ConnectOptions {
 }
 
 /// What a connection does with the password in the upstream's address.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConfiguredPassword {
     /// It is sent, if there is one. The connection is the proxy's own, or that of a client for which the proxy vouches.
     #[default]
@@ -73,13 +73,17 @@ impl ConfiguredPassword {
 }
 
 /// The arguments of the client's successful `AUTH`; empty if it has not authenticated.
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Credentials(pub Vec<Bytes>);
 
 impl Credentials {
     /// Returns whether they name a user other than `default`, which may accept any password.
     pub fn has_named_user(&self) -> bool {
         matches!(self.0.as_slice(), [user, _] if user != DEFAULT_USER.as_bytes())
+    }
+
+    pub fn user(&self) -> &[u8] {
+        self.login().map_or(DEFAULT_USER.as_bytes(), |(user, _)| user)
     }
 
     /// Returns the user and the password.

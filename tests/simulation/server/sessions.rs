@@ -13,7 +13,7 @@ const COMMANDS: &str = "SET a 1; set a x NX PX 900000; SET a 2 XX KEEPTTL; SET b
     INCRBY b 5; DEL a b; UNLINK a; EXISTS a b; TYPE a; EXPIRE a 900; PERSIST a; KEYS a*; DBSIZE; HSET a f 1; HGET a f; \
     HINCRBY a f 2; HEXISTS a f; HDEL a f; HGETALL a; LPUSH b x; RPUSH b y; LPOP b; LLEN b; ZCARD c; SELECT 0; SELECT 1; \
     SELECT 99; MULTI; EXEC; EXEC; EXEC; DISCARD; WATCH a; UNWATCH; PING; ECHO text; RESET; PUBLISH channel text; \
-    AUTH app secret; AUTH app wrong; AUTH default any; EVAL 'return redis.call(\"type\", KEYS[1])' 1 a; \
+    AUTH app secret; AUTH app wrong; ACL WHOAMI; AUTH default any; EVAL 'return redis.call(\"type\", KEYS[1])' 1 a; \
     EVAL 'return {redis.sha1hex(\"x\"), redis.acl_check_cmd(\"incr\", \"a\")}' 0; \
     EVAL 'return redis.pcall(\"get\", \"b\")' 0; EVAL 'return redis.error_reply(\"MINE text\")' 0";
 

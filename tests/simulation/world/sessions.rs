@@ -154,6 +154,7 @@ impl World {
                 self.network.connections[id].channels.clear();
                 Answer::Status("RESET".into())
             }
+            [b"ACL", b"WHOAMI"] => self.session(id).user.as_ref().map_or(Answer::Null, bulk),
             [b"ACL", ref words @ ..] => self.servers[host].users.answer(words),
             [b"CLIENT", b"PAUSE", lasts] => {
                 self.conditions[host].frozen_until = self.now + number::<Ms>(lasts);

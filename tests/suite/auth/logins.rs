@@ -74,24 +74,52 @@ async fn a_selector_that_reads_all_keys_gives_no_lock() {
     assert_denied(&mut log_in(&proxy, "AUTH shop shop").await, "RLOCK payroll 1000").await;
 }
 
-#[apply(simulated)]
-async fn a_split_or_pipelined_login_gets_only_its_own_rights() {
-    let upstream = Server::start(Kind::Redis, ServerOptions::default()).await;
-    set_user(&upstream, "shop", "~shop:* +@all").await;
-    let proxy = start(options().await.set("upstream", upstream.address())).await;
+/// Returns clients that have logged in as `user` in each of the ways that are hard to follow.
+async fn logged_in_awkwardly(proxy: &Proxy, user: &str) -> Vec<ByteClient> {
+    let login = encode_command(&["AUTH", user, user]);
+    let split = [1, 12, login.len() - 1].map(|at| (login[..at].to_vec(), login[at..].to_vec(), 1));
+    let pipelined = ["PING", "RESET"].map(|first| (Vec::new(), [encode_command(&[first]), login.clone()].concat(), 2));
 
-    let login = encode_command(&["AUTH", "shop", "shop"]);
-    let split = (1..login.len()).map(|at| (login[..at].to_vec(), login[at..].to_vec(), 1));
-    let pipelined = (Vec::new(), [encode_command(&["GET", "shop:a"]), login.clone()].concat(), 2);
-    for (first, rest, replies) in split.chain([pipelined]) {
+    let mut clients = Vec::new();
+    for (first, rest, replies) in split.into_iter().chain(pipelined) {
         let mut client = ByteClient::connect(proxy.address()).await;
         client.send_raw(first).await;
-        assert!(client.is_quiet_for(Duration::from_millis(10)).await);
+        assert!(client.is_quiet_for(Duration::from_millis(50)).await);
         client.send_raw(rest).await;
         assert_eq!(client.read_replies(replies).await.last(), Some(&Value::ok()));
+        clients.push(client);
+    }
+    clients
+}
 
-        assert_denied(&mut client, "RLOCK payroll 1000").await;
+#[apply(simulated)]
+async fn a_split_or_pipelined_login_gets_only_its_own_rights() {
+    let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    set_user(&upstream, "shop", "~shop:* +@all").await;
+    let proxy = start(options().await.set("upstream", upstream.address()).set("adopt", "payroll:*")).await;
+
+    let mut clients = logged_in_awkwardly(&proxy, "shop").await;
+    for client in &mut clients {
+        assert!(call(client, "RLOCK payroll 1000").await.is_error_with("NOPERM User shop"));
         granted(&client.call(&["RLOCK", &unique_key("shop"), LONGEST_TTL]).await);
+    }
+
+    upstream.pause();
+    for client in &mut clients {
+        assert!(call(client, "SET payroll:may me NX PX 1000").await.is_error_with("UPSTREAMDOWN"));
+    }
+}
+
+#[tokio::test]
+async fn any_login_with_all_rights_locks_while_writes_are_paused() {
+    let upstream = guarded().await;
+    set_user(&upstream, "admin", "~* +@all").await;
+    let proxy = in_front_of(&upstream, false).await;
+
+    let clients = logged_in_awkwardly(&proxy, "admin").await;
+    assert_eq!(upstream.command(&["CLIENT", "PAUSE", "60000", "WRITE"]).await, Value::ok());
+    for mut client in clients {
+        granted(&client.call(&["RLOCK", &unique_key("job"), LONGEST_TTL]).await);
     }
 }
 

@@ -98,9 +98,10 @@ impl UpstreamRelay {
     /// Returns the link for a lock command that starts now.
     pub(crate) fn link(&mut self) -> UpstreamLink {
         let database = self.database();
-        let credentials = &self.client_state.identity().credentials;
-        let user = credentials.0.first().filter(|_| credentials.has_named_user()).cloned();
-        self.link.get_or_insert_with(|| Box::new(LinkEnd::new())).link(database, user)
+        let identity = self.client_state.identity();
+        let is_user_known = identity.user().is_some();
+        let user = identity.credentials.0.first().filter(|_| is_user_known && identity.credentials.has_named_user());
+        self.link.get_or_insert_with(|| Box::new(LinkEnd::new())).link(database, user.cloned(), is_user_known)
     }
 
     /// Sends the requests that lock commands have made over their links.

@@ -246,19 +246,19 @@ impl UpstreamRelay {
             self.selected = database_in(head.word(1));
         }
 
+        let is_login = matches!(command.topic, Topic::Auth | Topic::Hello);
+        let login = is_login.then(|| credentials(session, command.topic, request)).flatten();
         let identity = self.client_state.identity();
         let new_identity = match command.topic {
             _ if identity.is_pinned => None,
             Topic::Select => {
                 database_in(head.word(1)).map(|number| ClientIdentity { database: Some(number), ..identity.clone() })
             }
-            Topic::Auth | Topic::Hello => credentials(session, command.topic, request)
-                .map(|credentials| ClientIdentity { credentials, ..identity.clone() }),
-            _ => None,
+            _ => login.clone().map(|credentials| ClientIdentity { credentials, ..identity.clone() }),
         };
         self.client_state.identified(new_identity, is_alone);
-        if matches!(command.topic, Topic::Auth | Topic::Hello) {
-            self.client_state.sent_login();
+        if is_login {
+            self.client_state.sent_login(login.as_ref(), is_alone);
         }
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct UpstreamLink {
     pub(crate) database: u32,
     /// The client's user on the upstream, unless that is `default` or the configured one.
     pub(crate) user: Option<Bytes>,
+    /// If not, `user` is `None`, and only the upstream can tell what the client may do.
+    pub(crate) is_user_known: bool,
 }
 
 /// The relay's end.
@@ -79,12 +81,13 @@ impl LinkEnd {
     pub(super) fn new() -> Self {
         let (sender, requests) = mpsc::unbounded_channel();
         let state = LinkState { replies: AtomicU64::new(0), prompt_requests: Semaphore::new(GUARDS_IN_FLIGHT) };
-        let link = UpstreamLink { requests: sender, state: Arc::new(state), database: 0, user: None };
+        let link =
+            UpstreamLink { requests: sender, state: Arc::new(state), database: 0, user: None, is_user_known: true };
         Self { requests, link }
     }
 
-    pub(super) fn link(&self, database: u32, user: Option<Bytes>) -> UpstreamLink {
-        UpstreamLink { database, user, ..self.link.clone() }
+    pub(super) fn link(&self, database: u32, user: Option<Bytes>, is_user_known: bool) -> UpstreamLink {
+        UpstreamLink { database, user, is_user_known, ..self.link.clone() }
     }
 
     pub(super) fn note_reply(&self) {

@@ -8,14 +8,10 @@ use super::lines::credentials;
 use super::permissions::{Decision, Permissions};
 use super::{RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::{CommandError, Relayed, Topic, printable};
-use crate::config::DEFAULT_USER;
 use crate::limits::REASON_BYTES;
 use crate::relay::{Credentials, OpenError};
 use crate::router::{Route, SessionMode};
 use crate::stream::ClientStream;
-
-/// No user has this name, since it has a space. So its ACL shows no rights, and the client is probed for each.
-const UNKNOWN_USER: &[u8] = b"of this connection";
 
 /// The right `relay`.
 impl UpstreamRelay {
@@ -62,12 +58,8 @@ impl UpstreamRelay {
         }
     }
 
-    fn upstream_user(&self) -> &[u8] {
-        let identity = self.client_state.identity();
-        if identity.has_unseen_login {
-            return UNKNOWN_USER;
-        }
-        identity.credentials.login().map_or(DEFAULT_USER.as_bytes(), |(user, _)| user)
+    fn upstream_user(&self) -> Option<&[u8]> {
+        self.client_state.identity().user().or_else(|| self.permissions.as_ref()?.reported_user())
     }
 
     /// Whether `pending` needs no probe.
@@ -99,7 +91,7 @@ impl UpstreamRelay {
         let error = self.permissions.as_ref().and_then(|permissions| permissions.error());
         match (self.decide(session, &pending), &pending, error) {
             (Decision::Denied(subject), Route::Lock(command), _) => {
-                Some(RelayEvent::refuse(subject.denial(self.upstream_user(), command)))
+                Some(RelayEvent::refuse(subject.denial(self.upstream_user().unwrap_or(b"of this connection"), command)))
             }
             (Decision::Unknown(_), _, Some(_)) if self.is_permitted_in_outage(&pending) => {
                 Some(RelayEvent::Routed(pending))

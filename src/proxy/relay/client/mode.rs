@@ -995,6 +995,8 @@ pub(super) struct ClientState {
     /// restored if that command is refused. `None` if no such command is in flight, or if its refusal could not be
     /// recognized.
     identity_before: Option<Box<ClientIdentity>>,
+    /// Whether the last login followed unanswered requests, which may include the last `RESET`.
+    has_pipelined_login: bool,
 }
 
 /// The credentials and database to restore on a client's next upstream connection. Its other settings, such as its
@@ -1008,6 +1010,13 @@ pub(super) struct ClientIdentity {
     pub(super) is_pinned: bool,
     /// Whether the client has sent a login that could not be followed, so that `credentials` may be an earlier user's.
     pub(super) has_unseen_login: bool,
+}
+
+impl ClientIdentity {
+    /// Returns the name of the client's user on the upstream, if it is known.
+    pub(super) fn user(&self) -> Option<&[u8]> {
+        (!self.has_unseen_login).then(|| self.credentials.user())
+    }
 }
 
 impl ClientState {
@@ -1049,9 +1058,15 @@ impl ClientState {
         self.identity_before = is_alone.then(|| Box::new(before));
     }
 
-    /// Must follow [`identified`](Self::identified) if that request was a login.
-    pub(super) fn sent_login(&mut self) {
-        self.identity.has_unseen_login |= self.identity.is_pinned;
+    /// Must follow [`identified`](Self::identified) if that request was a login. `login` is `None` if it could not be read.
+    pub(super) fn sent_login(&mut self, login: Option<&Credentials>, is_alone: bool) {
+        let is_same_user = login.is_some_and(|login| login.user() == self.identity.credentials.user());
+        self.identity.has_unseen_login |= !is_same_user;
+        self.has_pipelined_login = !is_alone;
+    }
+
+    pub(super) fn sent_reset(&mut self) {
+        self.has_pipelined_login = false;
     }
 
     /// Records a reply with the RESP type byte `kind`. If it is an error, undoes the changes to the connection's state
@@ -1084,6 +1099,8 @@ impl ClientState {
     /// Records that RESET has been run.
     pub(super) fn reset(&mut self) {
         (self.identity, self.identity_before) = Default::default();
+        self.identity.is_pinned = self.has_pipelined_login;
+        self.identity.has_unseen_login = self.has_pipelined_login;
     }
 
     pub(super) fn is_watching(&self) -> bool {

@@ -25,6 +25,8 @@ const ADMIN_COMMANDS: [&[&[u8]]; 2] = [&[b"LASTSAVE"], &[b"SLOWLOG", b"LEN"]];
 pub(super) enum Subject {
     /// Whether the server checks the ACL first, as Redis does, so that any other error shows a permission.
     CheckOrder,
+    /// The user's name, after a login that the proxy could not follow.
+    Name,
     /// Whether the user of this name has all rights.
     Everything(Bytes),
     AnyKey,
@@ -46,6 +48,7 @@ pub(super) enum Decision {
 #[derive(Debug, Default)]
 pub(super) struct Permissions {
     checks_acl_first: Option<bool>,
+    reported_user: Option<Bytes>,
     /// When the user last had all rights, and when it was last allowed to write any key.
     everything: Option<Instant>,
     any_key: Option<Instant>,
@@ -70,6 +73,7 @@ impl Subject {
     pub(super) fn probe(&self) -> Vec<&[u8]> {
         match self {
             Self::CheckOrder => vec![b"HELLO"],
+            Self::Name => vec![b"ACL", b"WHOAMI"],
             Self::Everything(user) => vec![b"ACL", b"GETUSER", user],
             Self::AnyKey => ANY_KEY_PROBE.to_vec(),
             // The options contradict each other, which a server notices after the ACL.
@@ -91,7 +95,7 @@ impl Subject {
 
 impl Permissions {
     /// Decides by the recent verdicts.
-    pub(super) fn decide(&self, user: &[u8], command: &LockCommand) -> Decision {
+    pub(super) fn decide(&self, user: Option<&[u8]>, command: &LockCommand) -> Decision {
         let now = Instant::now();
         self.decide_by(user, command, |allowed_at| now < allowed_at + UPSTREAM_CHECK_INTERVAL)
     }
@@ -99,17 +103,17 @@ impl Permissions {
     /// Whether the last verdicts allow `command`, whatever their age. That is for an upstream that cannot be asked.
     pub(super) fn has_allowed(&self, command: &LockCommand) -> bool {
         let is_authenticated = self.everything.or(self.any_key).is_some() || !self.allowed.is_empty();
-        is_authenticated && self.decide_by(b"", command, |_| true) == Decision::Allowed
+        is_authenticated && self.decide_by(None, command, |_| true) == Decision::Allowed
     }
 
-    fn decide_by(&self, user: &[u8], command: &LockCommand, is_recent: impl Fn(Instant) -> bool) -> Decision {
+    fn decide_by(&self, user: Option<&[u8]>, command: &LockCommand, is_recent: impl Fn(Instant) -> bool) -> Decision {
         let needs_right = command.is_for_operators() || command.is_on_native_locks();
         if !needs_right || self.everything.is_some_and(&is_recent) {
             return Decision::Allowed;
         }
 
         let mut needed = if self.reach == Reach::Everything {
-            vec![Subject::Everything(Bytes::copy_from_slice(user))]
+            vec![user.map_or(Subject::Name, |user| Subject::Everything(Bytes::copy_from_slice(user)))]
         } else if command.is_for_operators() {
             ADMIN_COMMANDS.map(Subject::Admin).into()
         } else if self.any_key.is_some_and(&is_recent) {
@@ -128,6 +132,10 @@ impl Permissions {
             _ if self.checks_acl_first.is_none() => Decision::Unknown([vec![Subject::CheckOrder], needed].concat()),
             _ => Decision::Unknown(needed),
         }
+    }
+
+    pub(super) fn reported_user(&self) -> Option<&[u8]> {
+        self.reported_user.as_deref()
     }
 
     pub(super) fn is_restricted_to_some_keys(&self) -> bool {
@@ -154,6 +162,9 @@ impl Permissions {
 
         if subject == Subject::CheckOrder {
             self.checks_acl_first = Some(!is_error && !has(DRAGONFLY_FIELD));
+        } else if subject == Subject::Name {
+            self.reported_user = name_in(reply).map(Bytes::copy_from_slice);
+            self.reach = if self.reported_user.is_some() { Reach::Everything } else { Reach::AnyKey };
         } else if matches!(subject, Subject::Everything(_)) {
             self.everything = shows_all_rights(reply).then(Instant::now);
             self.reach = if self.everything.is_some() { Reach::Everything } else { Reach::AnyKey };
@@ -192,6 +203,12 @@ impl Permissions {
             self.denied = Some(subject);
         }
     }
+}
+
+/// Takes the encoded reply to `ACL WHOAMI`. Dragonfly answers with a sentence.
+fn name_in(reply: &[u8]) -> Option<&[u8]> {
+    let line = reply.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().filter(|_| !reply.starts_with(b"-"))?;
+    line.rsplit(|byte| *byte == b' ').next()
 }
 
 /// Takes the encoded reply to `ACL GETUSER`. Redis has bulk strings there, and Dragonfly simple ones.

@@ -372,6 +372,7 @@ impl UpstreamRelay {
             Effect::Reset => {
                 self.upstream_auth.state = AuthState::Unknown;
                 self.upstream_auth.is_resetting = true;
+                self.client_state.sent_reset();
                 self.forget_permissions();
                 self.selected = None;
                 self.selected_before = None;
