@@ -214,7 +214,7 @@ impl ScriptTexts {
             let cached = cache.0.read();
             let is_of_locks = |script: &&CachedScript| script.is_lock_code || script.parsed.0.get().is_some();
             let mut of_locks: Vec<_> = cached.scripts.values().filter(is_of_locks).collect();
-            of_locks.sort_by_cached_key(|script| Reverse(script.last_use()));
+            of_locks.sort_by_cached_key(|script| (Reverse(script.last_use()), script.text.clone()));
             texts.extend(of_locks.into_iter().filter_map(|script| script.text.clone()));
         }
         texts.truncate(HANDED_OVER_SCRIPTS);

@@ -112,7 +112,7 @@ impl Clients {
 
     /// Wakes the task of every connected client, so that it notices a change of the configuration.
     pub fn wake_all(&self) {
-        self.connected.iter().filter_map(|client| client.waker.lock().clone()).for_each(Waker::wake);
+        self.list().iter().filter_map(|client| client.waker.lock().clone()).for_each(Waker::wake);
     }
 }
 

@@ -226,7 +226,9 @@ fn routine_worlds_survive_a_member_that_refuses_writes() {
 #[test]
 fn one_seed_gives_one_history() {
     let history = |seed| history::record(|| run(&generate(seed))).1;
-    for seed in seeds(30).filter(|seed| is_wanted(*seed)) {
+    // Worlds with an upstream are quick, and run much more code.
+    let more = seeds(400).skip(30).filter(|seed| has_upstream(*seed));
+    for seed in seeds(30).chain(more).filter(|seed| is_wanted(*seed)) {
         let (first, second) = (history(seed), history(seed));
         assert_eq!(first.iter().zip(&second).find(|(one, other)| one != other), None, "seed {seed}");
         assert!(first.len() == second.len() && first.len() > 20, "seed {seed}");

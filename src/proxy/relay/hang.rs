@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{OpenError, Opening, Upstreams};
@@ -18,7 +19,18 @@ pub(super) struct HangCheck {
     /// Since when health checks have timed out, and how many bytes clients had received from the upstream by then.
     silence: Mutex<Option<(Instant, u64)>>,
     is_hung: AtomicBool,
-    changes: watch::Sender<bool>,
+    /// Unlike a `watch` channel, this wakes its waiters in a fixed order.
+    began: Notify,
+}
+
+impl HangCheck {
+    async fn hangs(&self) {
+        // Created before the check, so that it misses no hang.
+        let began = self.began.notified();
+        if !self.is_hung.load(Ordering::Acquire) {
+            began.await;
+        }
+    }
 }
 
 impl Upstreams {
@@ -28,11 +40,12 @@ impl Upstreams {
 
     /// Calls `on_hang` whenever the upstream begins to hang.
     pub(crate) async fn report_hangs(self: Arc<Self>, on_hang: impl Fn()) {
-        let Some(mut changes) = self.hang_check.as_ref().map(|check| check.changes.subscribe()) else { return };
-        while changes.changed().await.is_ok() {
-            if self.is_hung() {
-                on_hang();
-            }
+        let Some(check) = &self.hang_check else { return };
+        let mut began = check.began.notified();
+        loop {
+            began.await;
+            began = check.began.notified();
+            on_hang();
         }
     }
 
@@ -42,12 +55,16 @@ impl Upstreams {
 
     /// Makes `opening` fail once the upstream hangs.
     pub(crate) fn unless_hung(self: &Arc<Self>, opening: Opening) -> Opening {
-        let Some(mut changes) = self.hang_check.as_ref().map(|check| check.changes.subscribe()) else { return opening };
+        if self.hang_check.is_none() {
+            return opening;
+        }
+
         let upstreams = Arc::clone(self);
         Box::pin(async move {
+            let hangs = OptionFuture::from(upstreams.hang_check.as_ref().map(HangCheck::hangs));
             tokio::select! {
                 biased;
-                _ = changes.wait_for(|is_hung| *is_hung) => Err(upstreams.hang_error()),
+                Some(()) = hangs => Err(upstreams.hang_error()),
                 opened = opening => opened,
             }
         })
@@ -61,11 +78,10 @@ impl Upstreams {
         let continued = silence.filter(|(_, before)| *before == received).unwrap_or((began, received));
         *silence = error.is_some_and(OpenError::is_timeout).then_some(continued);
         let is_hung = silence.is_some_and(|(since, _)| since.elapsed() >= UPSTREAM_HANG_TIME);
-        if check.is_hung.swap(is_hung, Ordering::Release) != is_hung {
-            check.changes.send_replace(is_hung);
-            if is_hung {
-                tracing::warn!("the upstream hangs: its commands fail, so that adopted locks can be renewed");
-            }
+        let was_hung = check.is_hung.swap(is_hung, Ordering::Release);
+        if is_hung && !was_hung {
+            check.began.notify_waiters();
+            tracing::warn!("the upstream hangs: its commands fail, so that adopted locks can be renewed");
         }
     }
 }

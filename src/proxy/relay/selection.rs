@@ -11,6 +11,7 @@
 //! sentinel's announcement. If no server is a primary, the upstream counts as unreachable. If sentinels disagree, the
 //! newest configuration epoch wins, and if none answers, the last known primary stays in use.
 
+use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::sync::Arc;
@@ -433,9 +434,13 @@ impl Attachments {
             state.generation < generation
                 || (writes == UpstreamWrites::Accepted && state.has_refused_write.load(Ordering::Relaxed))
         };
-        let stale: Vec<_> =
-            self.states.iter().filter(|state| is_stale(state)).map(|state| Arc::clone(&state)).collect();
-        stale.iter().filter(|state| state.retire()).count()
+        let stale: BTreeMap<_, _> = self
+            .states
+            .iter()
+            .filter(|state| is_stale(state))
+            .map(|state| (*state.key(), Arc::clone(&state)))
+            .collect();
+        stale.values().filter(|state| state.retire()).count()
     }
 
     /// Waits until an upstream connection reports a `READONLY` error, which calls for a health check.

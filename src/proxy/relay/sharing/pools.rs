@@ -3,6 +3,7 @@
 //! Clients share a connection only if they have the same settings: protocol, name, library, user and database. Each
 //! request therefore gets the reply that it would get on a dedicated connection.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -55,8 +56,9 @@ impl Pools {
     /// Phases out all shared upstream connections: their clients move to new ones once their outstanding replies have
     /// arrived.
     pub(crate) async fn renew(&self) {
-        let pools: Vec<_> = self.by_options.iter().map(|pool| Arc::clone(&pool)).collect();
-        for pool in pools {
+        let pools: BTreeMap<_, _> =
+            self.by_options.iter().map(|pool| (pool.key().clone(), Arc::clone(&pool))).collect();
+        for pool in pools.values() {
             pool.lock().await.connections.drain(..).for_each(|connection| connection.start_draining());
         }
     }

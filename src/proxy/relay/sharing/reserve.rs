@@ -7,6 +7,7 @@
 //! A spare is lent only to clients with exactly the credentials that authenticated it. `CLIENT KILL USER` closes the
 //! spares, and thereby disconnects those clients.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -85,7 +86,9 @@ impl Logins {
     /// the registry.
     pub(crate) fn in_use(&self) -> Vec<Arc<Login>> {
         self.all.retain(|_, login| login.strong_count() > 0);
-        self.all.iter().filter_map(|login| login.upgrade()).collect()
+        let sorted: BTreeMap<_, _> =
+            self.all.iter().filter_map(|login| Some((login.key().clone(), login.upgrade()?))).collect();
+        sorted.into_values().collect()
     }
 }
 
