@@ -5,7 +5,9 @@
 use std::time::Duration;
 
 use support::resp::encode_command;
-use support::{ByteClient, Cuts, Direction, Fault, Kind, Relay, Server, ServerOptions, Value, shared, unique_key};
+use support::{
+    ByteClient, Cuts, Direction, Fault, Feature, Kind, Relay, Server, ServerOptions, Value, shared, unique_key,
+};
 use tokio::time::sleep;
 
 use crate::common::{LONGEST_TTL, Rig, granted, patient, start};
@@ -54,7 +56,7 @@ async fn flush_beside_a_split_batch_gives_no_second_holder() {
                 let reply = rival.read_reply().await;
                 assert!(reply.is_null() || reply.is_error_with("NOQUORUM"), "{kind}, {cuts:?}: {lock} gets {reply:?}");
             }
-            assert!(!neighbours.flusher().read_reply().await.is_error());
+            assert_eq!(neighbours.flusher().read_reply().await, Value::ok());
             neighbours.end_turn().await;
         }
     }
@@ -115,6 +117,11 @@ struct Neighbours(Vec<ByteClient>);
 
 impl Neighbours {
     async fn connect(server: &Server) -> Self {
+        // However long the script takes on this machine, the other commands must wait for it rather than get `BUSY`.
+        if server.kind().has(Feature::BusyScripts) {
+            assert_eq!(server.command(&["CONFIG", "SET", "lua-time-limit", "0"]).await, Value::ok());
+        }
+
         let mut clients = Vec::new();
         for _ in 0..THREADS {
             clients.push(server.connect().await);
