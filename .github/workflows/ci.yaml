@@ -30,7 +30,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: mamba-org/setup-micromamba@v2
-        if: matrix.target == 'test'
+        if: matrix.target != 'clippy'
         with: {init-shell: none}
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt --no-self-update
       - run: make ${{ matrix.target }}

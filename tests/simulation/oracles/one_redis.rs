@@ -85,8 +85,11 @@ impl World {
 
     /// For one Redis, the failure of the proxy is that of the network.
     fn is_lost_with_proxy(&self, exchange: &Exchange) -> bool {
-        let was_frozen = |process: usize| self.processes[process].has_failed(exchange.sent, exchange.answered);
-        matches!(exchange.outcome, Outcome::NotSent | Outcome::Closed) || exchange.process.is_some_and(was_frozen)
+        let Some(process) = exchange.process.map(|process| &self.processes[process]) else {
+            return exchange.outcome == Outcome::NotSent;
+        };
+        let has_stopped = process.stopped.is_some_and(|at| at <= exchange.answered);
+        has_stopped && exchange.reply().is_none() || process.has_failed(exchange.sent, exchange.answered)
     }
 }
 

@@ -7,8 +7,8 @@ use support::Value;
 
 use super::{Excuse, Oracle};
 use crate::clients::{Library, Route, Worker};
-use crate::hosts::{NONE, PROXIES};
-use crate::schedule::{EVER, Event, How, Ms};
+use crate::hosts::{NONE, PROXIES, U};
+use crate::schedule::{Event, How, Ms};
 use crate::server::resp::Command;
 use crate::world::World;
 
@@ -22,6 +22,9 @@ pub(crate) struct Workers {
     written: BTreeSet<String>,
     /// Until when errors may be due to a fault. A graceful restart is none.
     troubled_until: Ms,
+    /// Until when a proxy may take the first upstream for down.
+    upstream_hidden_until: Ms,
+    has_failed_over: bool,
 }
 
 /// A command, and what became of it.
@@ -78,15 +81,21 @@ impl fmt::Display for Exchange {
 
 impl World {
     pub(crate) fn note_trouble(&mut self, event: &Event) {
-        let lasts = match event {
-            Event::Stop(hosts, How::Clean, _) if *hosts & !PROXIES == NONE => return,
-            Event::Start(_) | Event::Reconfigure(..) => return,
-            // A connection to the previous master fails whenever it is used next.
-            Event::Failover(..) => EVER,
-            _ => event.clone().outage_mut().map_or(0, |lasts| *lasts),
+        let is_graceful = match event {
+            Event::Stop(hosts, How::Clean, _) => *hosts & !PROXIES == NONE,
+            _ => matches!(event, Event::Start(_) | Event::Reconfigure(..)),
         };
-        let troubled_until = &mut self.ledger.workers.troubled_until;
-        *troubled_until = (self.now + lasts + AFTERMATH).max(*troubled_until);
+        if is_graceful {
+            return;
+        }
+
+        let until = self.now + event.clone().outage_mut().map_or(0, |lasts| *lasts) + AFTERMATH;
+        let workers = &mut self.ledger.workers;
+        workers.troubled_until = workers.troubled_until.max(until);
+        workers.has_failed_over |= matches!(event, Event::Failover(..));
+        if hides_upstream(event) {
+            workers.upstream_hidden_until = workers.upstream_hidden_until.max(until);
+        }
     }
 
     /// Returns the number of the hold.
@@ -94,7 +103,8 @@ impl World {
         let Worker { route, user, lock, library, .. } = hold.worker;
         self.verdict.count(if route == Route::Upstream { "direct grants" } else { "grants to workers" });
         if user == Some("guest") {
-            let excuse = (library == Library::Native && self.is_troubled(&hold.take)).then_some(Excuse::OpenUpstream);
+            let is_hidden = hold.take.sent < self.ledger.workers.upstream_hidden_until;
+            let excuse = (library == Library::Native && is_hidden).then_some(Excuse::OpenUpstream);
             self.judge(Oracle::Relay, Some(lock), excuse, "a user without the right has the lock");
         }
 
@@ -146,7 +156,12 @@ impl World {
             Outcome::Reply(Value::Error(error)) if error.contains("shutting down") => {
                 worker.library == Library::Native && is_draining
             }
-            Outcome::Reply(Value::Error(error)) if error.contains("database") => true,
+            Outcome::Reply(Value::Error(error)) if error.contains("as a lock of database") => self
+                .ledger
+                .workers
+                .holds
+                .iter()
+                .any(|it| it.worker.lock == worker.lock && it.worker.database != worker.database),
             Outcome::Reply(reply) => !reply.is_error(),
             Outcome::NotSent => true,
             Outcome::Closed => is_draining,
@@ -168,10 +183,27 @@ impl World {
     }
 
     fn is_troubled(&self, exchange: &Exchange) -> bool {
-        exchange.sent < self.ledger.workers.troubled_until
+        // A connection to the previous master fails at its next write, however late that comes.
+        let is_at_replica =
+            ["READONLY", "UPSTREAMDOWN"].iter().any(|code| exchange.reply().is_some_and(|it| it.is_error_with(code)));
+        let has_failed_over = self.ledger.workers.has_failed_over;
+        exchange.sent < self.ledger.workers.troubled_until || is_at_replica && has_failed_over
     }
 
     fn is_at_stopped_proxy(&self, exchange: &Exchange) -> bool {
         exchange.process.is_some_and(|process| !self.processes[process].is_serving())
+    }
+}
+
+fn hides_upstream(event: &Event) -> bool {
+    match *event {
+        Event::Isolate(hosts, _) => hosts & (U | PROXIES) != NONE,
+        Event::Stop(hosts, ..)
+        | Event::Freeze(hosts, _)
+        | Event::FillClients(hosts, _)
+        | Event::Failover(hosts, _)
+        | Event::Cut(_, hosts, _)
+        | Event::Reset(_, hosts) => hosts == U,
+        _ => false,
     }
 }
