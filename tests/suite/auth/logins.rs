@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use support::resp::encode_command;
-use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
+use support::{ByteClient, Feature, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::anonymous::{UPSTREAM_PASSWORD, assert_locks, guarded, options, with_password};
 use crate::common::{LONGEST_TTL, granted, start};
@@ -107,6 +107,29 @@ async fn a_split_or_pipelined_login_gets_only_its_own_rights() {
     upstream.pause();
     for client in &mut clients {
         assert!(call(client, "SET payroll:may me NX PX 1000").await.is_error_with("UPSTREAMDOWN"));
+    }
+}
+
+#[tokio::test]
+async fn no_refused_or_unanswered_command_changes_the_rights() {
+    let upstream = Server::start(Kind::any_with(Feature::ClientReply), ServerOptions::default()).await;
+    set_user(&upstream, "shop", "~shop:* +@all").await;
+    set_user(&upstream, "admin", "~* +@all").await;
+    let proxy = start(options().await.set("upstream", upstream.address())).await;
+
+    for pipeline in [
+        "AUTH admin wrong; AUTH admin wrong",
+        "AUTH admin wrong; SELECT 0",
+        "CLIENT REPLY SKIP; AUTH admin wrong",
+        "CLIENT REPLY SKIP; RESET; AUTH shop shop",
+    ] {
+        let mut client = log_in(&proxy, "AUTH shop shop").await;
+        let commands = pipeline.split("; ").flat_map(|command| encode_command(&command.split(' ').collect::<Vec<_>>()));
+        client.send_raw(commands.collect::<Vec<_>>()).await;
+        client.send(&["ECHO", "end"]).await;
+        while client.read_reply().await != Value::bulk("end") {}
+        let reply = call(&mut client, "RLOCK payroll 1000").await;
+        assert!(reply.is_error_with("NOPERM User shop"), "{pipeline}: {reply:?}");
     }
 }
 

@@ -247,6 +247,7 @@ impl UpstreamRelay {
         }
 
         let is_login = matches!(command.topic, Topic::Auth | Topic::Hello);
+        let is_alone = is_alone && (!is_login || self.mode.expects_reply());
         let login = is_login.then(|| credentials(session, command.topic, request)).flatten();
         let identity = self.client_state.identity();
         let new_identity = match command.topic {

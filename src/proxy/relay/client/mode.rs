@@ -995,8 +995,18 @@ pub(super) struct ClientState {
     /// restored if that command is refused. `None` if no such command is in flight, or if its refusal could not be
     /// recognized.
     identity_before: Option<Box<ClientIdentity>>,
-    /// Whether the last login followed unanswered requests, which may include the last `RESET`.
-    has_pipelined_login: bool,
+    logins: LoginOrder,
+}
+
+/// Where the client's last login stands among its other requests.
+#[derive(Debug, Default)]
+struct LoginOrder {
+    /// Whether the next reply answers a login.
+    is_next_reply: bool,
+    /// Whether a `RESET` was sent, and is not yet known to have run.
+    is_reset_pending: bool,
+    /// Whether a login may have followed that `RESET`, and so outlasts it.
+    follows_reset: bool,
 }
 
 /// The credentials and database to restore on a client's next upstream connection. Its other settings, such as its
@@ -1062,11 +1072,12 @@ impl ClientState {
     pub(super) fn sent_login(&mut self, login: Option<&Credentials>, is_alone: bool) {
         let is_same_user = login.is_some_and(|login| login.user() == self.identity.credentials.user());
         self.identity.has_unseen_login |= !is_same_user;
-        self.has_pipelined_login = !is_alone;
+        self.logins.is_next_reply |= is_alone;
+        self.logins.follows_reset = self.logins.is_reset_pending || !is_alone;
     }
 
     pub(super) fn sent_reset(&mut self) {
-        self.has_pipelined_login = false;
+        (self.logins.is_reset_pending, self.logins.follows_reset) = (true, false);
     }
 
     /// Records a reply with the RESP type byte `kind`. If it is an error, undoes the changes to the connection's state
@@ -1077,6 +1088,11 @@ impl ClientState {
             && kind == b'-'
         {
             self.left = before;
+        }
+
+        // A later request may have replaced the record from which a refused login is undone.
+        if kind != b'>' && std::mem::take(&mut self.logins.is_next_reply) && kind == b'-' {
+            self.identity.has_unseen_login = true;
         }
         if kind != b'>'
             && let Some(before) = self.identity_before.take()
@@ -1099,8 +1115,9 @@ impl ClientState {
     /// Records that RESET has been run.
     pub(super) fn reset(&mut self) {
         (self.identity, self.identity_before) = Default::default();
-        self.identity.is_pinned = self.has_pipelined_login;
-        self.identity.has_unseen_login = self.has_pipelined_login;
+        self.logins.is_reset_pending = false;
+        self.identity.is_pinned = self.logins.follows_reset;
+        self.identity.has_unseen_login = self.logins.follows_reset;
     }
 
     pub(super) fn is_watching(&self) -> bool {
