@@ -26,14 +26,15 @@ pub(crate) fn generate(seed: u64) -> Schedule {
     match random.below(100) {
         0 if !is_routine(seed) => busy::schedule(seed, random),
         1..=5 => leftovers::schedule(seed, is_routine(seed), random),
-        _ if has_upstream(seed) => upstreams::schedule(seed, random),
         _ => generate_mixed(seed),
     }
 }
 
-/// Whether the seed's world has whole proxies, and upstreams.
-pub(crate) fn has_upstream(seed: u64) -> bool {
-    !is_routine(seed) && (6..36).contains(&Random::stream(seed, 21).below(100))
+/// Returns the second world that a fifth of the seeds have, with whole proxies and upstreams.
+pub(crate) fn generate_with_upstream(seed: u64) -> Option<Schedule> {
+    let random = &mut Random::stream(seed, 21);
+    let has_one = !is_routine(seed) && (6..36).contains(&random.below(100));
+    has_one.then(|| upstreams::schedule(seed, random))
 }
 
 /// Returns a world in which clients and troubles are drawn independently of each other.

@@ -6,11 +6,11 @@ use std::sync::Mutex;
 
 use support::from_environment;
 
-use crate::generator::{generate, generate_mixed, generate_small, has_upstream, is_routine};
+use crate::generator::{generate, generate_mixed, generate_small, generate_with_upstream, is_routine};
 use crate::hosts::B;
 use crate::oracles::{Oracle, Verdict};
 use crate::report::explain;
-use crate::schedule::Event;
+use crate::schedule::{Event, Schedule};
 use crate::world::run;
 use crate::{history, transitions};
 
@@ -38,6 +38,8 @@ const ENOUGH: &[(&str, u64)] = &[
     ("renewals after expiry", 80),
     ("routine failures", 300),
     ("routine replies", 50_000),
+];
+const ENOUGH_WITH_UPSTREAM: &[(&str, u64)] = &[
     ("grants to workers", 8_000),
     ("direct grants", 1_800),
     ("renewals of workers", 3_500),
@@ -45,7 +47,7 @@ const ENOUGH: &[(&str, u64)] = &[
     ("calm lock commands", 50_000),
 ];
 
-/// Seeds that show a fault of today's adoption. `directed::upstreams` has the shortest form of each.
+/// Seeds whose worlds with an upstream show a fault of today's adoption. `directed::upstreams` has the shortest form of each.
 const KNOWN: [(Oracle, &[u64]); 2] = [
     // A command goes on without the guard's answer, or a watchdog's renewal fails at `maxmemory`.
     (Oracle::OneRedis, &[77, 157, 406, 472, 586, 868, 991, 1_079, 1_499]),
@@ -53,10 +55,8 @@ const KNOWN: [(Oracle, &[u64]); 2] = [
     (Oracle::Start, &[46, 152, 230, 292, 337, 406, 434, 446, 812, 899, 938]),
 ];
 
-type IsOfKind = fn(u64) -> bool;
-
-/// With 1, each variable selects only the seeds of its kind, and with 0 only the others.
-const KINDS: [(&str, IsOfKind); 2] = [("REDLOCK_ROUTINE", is_routine), ("REDLOCK_UPSTREAM", has_upstream)];
+/// Returns a seed's world, if it has one of this kind.
+type Generator = fn(u64) -> Option<Schedule>;
 
 /// Returns the seeds to run: `REDLOCK_SEEDS` of them, from `REDLOCK_SEED` on.
 pub(crate) fn seeds(usual: u64) -> Range<u64> {
@@ -65,12 +65,8 @@ pub(crate) fn seeds(usual: u64) -> Range<u64> {
     first.unwrap_or(0)..first.unwrap_or(0) + count
 }
 
-fn is_wanted(seed: u64) -> bool {
-    KINDS.iter().all(|(variable, is_of_kind)| from_environment(variable).is_none_or(|it| (it != 0) == is_of_kind(seed)))
-}
-
-fn verdict(seed: u64) -> Verdict {
-    let mut verdict = run(&generate(seed)).verdict;
+fn verdict(seed: u64, schedule: &Schedule) -> Verdict {
+    let mut verdict = run(schedule).verdict;
     verdict.transitions = transitions::take();
     for violation in &verdict.violations {
         println!("seed {seed}: {}", violation.to_string().lines().next().unwrap_or_default());
@@ -78,10 +74,11 @@ fn verdict(seed: u64) -> Verdict {
     verdict
 }
 
-fn verdicts(seeds: Range<u64>) -> BTreeMap<u64, Verdict> {
-    let seeds = Mutex::new(seeds.filter(|seed| is_wanted(*seed)));
+fn verdicts(generator: Generator) -> BTreeMap<u64, Verdict> {
+    let seeds = Mutex::new(seeds(WORLDS));
     let next = || seeds.lock().expect("no world runs under the lock").next();
-    let work = || std::iter::from_fn(next).map(|seed| (seed, verdict(seed))).collect::<Vec<_>>();
+    let judge = |seed| Some((seed, verdict(seed, &generator(seed)?)));
+    let work = || std::iter::from_fn(next).filter_map(judge).collect::<Vec<_>>();
     std::thread::scope(|scope| {
         let threads: Vec<_> =
             (0..std::thread::available_parallelism().map_or(1, usize::from)).map(|_| scope.spawn(work)).collect();
@@ -89,9 +86,9 @@ fn verdicts(seeds: Range<u64>) -> BTreeMap<u64, Verdict> {
     })
 }
 
-#[test]
-fn random_worlds_keep_every_guarantee() {
-    let (verdicts, mut total) = (verdicts(seeds(WORLDS)), Verdict::default());
+/// Runs the worlds, and panics at the first violation that is not `known`. Returns their verdicts.
+fn check_worlds(generator: Generator, known: &[(Oracle, &[u64])]) -> Vec<Verdict> {
+    let (verdicts, mut total) = (verdicts(generator), Verdict::default());
     for verdict in verdicts.values() {
         verdict.counts.iter().for_each(|(what, count)| *total.counts.entry(what).or_default() += count);
         verdict.excuses.iter().for_each(|(what, count)| *total.excuses.entry(*what).or_default() += count);
@@ -100,35 +97,57 @@ fn random_worlds_keep_every_guarantee() {
     for ((oracle, excuse), count) in &total.excuses {
         println!("excused {count:>7} times: {oracle:?}, {excuse:?}");
     }
+
     for (seed, verdict) in &verdicts {
-        let is_known = |oracle| KNOWN.iter().any(|(known, seeds)| *known == oracle && seeds.contains(seed));
+        let is_known = |oracle| known.iter().any(|(other, seeds)| *other == oracle && seeds.contains(seed));
         if let Some(violation) = verdict.violations.iter().filter(|it| !is_known(it.oracle)).min_by_key(|it| it.oracle)
         {
             let again =
                 format!("REDLOCK_SEED={seed} cargo test --profile optimized --package simulation random_worlds");
-            println!("{}", explain(&generate(*seed), violation));
+            println!("{}", explain(&generator(*seed).expect("it has run"), violation));
             panic!("{violation}\nagain: {again}");
         }
     }
-    if KINDS.iter().any(|(variable, _)| from_environment(variable).is_some()) {
+    verdicts.into_values().collect()
+}
+
+fn check_counts(verdicts: &[Verdict], enough: &[(&str, u64)]) {
+    let Range { start, end } = seeds(WORLDS);
+    for (what, minimum) in enough {
+        let count: u64 = verdicts.iter().filter_map(|verdict| verdict.counts.get(what)).sum();
+        assert!(count >= (end - start) / WORLDS * minimum, "only {count} {what}");
+    }
+}
+
+#[test]
+fn random_worlds_keep_every_guarantee() {
+    let generator = |seed| {
+        let is_wanted = from_environment("REDLOCK_ROUTINE").is_none_or(|only| (only != 0) == is_routine(seed));
+        is_wanted.then(|| generate(seed))
+    };
+    let verdicts = check_worlds(generator, &[]);
+    if from_environment("REDLOCK_ROUTINE").is_some() {
         return;
     }
+
     if verdicts.len() as u64 >= WORLDS {
-        let is_reached = |transition: &_| verdicts.values().any(|it| it.transitions.contains(transition));
+        let is_reached = |transition: &_| verdicts.iter().any(|it| it.transitions.contains(transition));
         let missing: Vec<_> = transitions::documented().into_iter().filter(|it| !is_reached(it)).collect();
         assert!(missing.is_empty() && !transitions::documented().is_empty(), "no world has {missing:?}");
     }
-    for (what, minimum) in ENOUGH {
-        let count = total.counts.get(what).copied().unwrap_or(0);
-        assert!(count >= verdicts.len() as u64 / WORLDS * minimum, "only {count} {what}");
-    }
+    check_counts(&verdicts, ENOUGH);
+}
+
+#[test]
+fn random_worlds_with_an_upstream_keep_every_guarantee() {
+    check_counts(&check_worlds(generate_with_upstream, &KNOWN), ENOUGH_WITH_UPSTREAM);
 }
 
 /// A seed that passes must leave the list, so that its fault cannot return unnoticed.
 #[test]
 fn known_seeds_still_fail() {
     for (oracle, seed) in KNOWN.iter().flat_map(|(oracle, seeds)| seeds.iter().map(move |seed| (*oracle, *seed))) {
-        let violations = run(&generate(seed)).verdict.violations;
+        let violations = run(&generate_with_upstream(seed).expect("it has one")).verdict.violations;
         assert!(violations.iter().any(|it| it.oracle == oracle), "seed {seed} no longer violates {oracle:?}");
     }
 }
@@ -225,11 +244,9 @@ fn routine_worlds_survive_a_member_that_refuses_writes() {
 
 #[test]
 fn one_seed_gives_one_history() {
-    let history = |seed| history::record(|| run(&generate(seed))).1;
     // Worlds with an upstream are quick, and run much more code.
-    let more = seeds(400).skip(30).filter(|seed| has_upstream(*seed));
-    for seed in seeds(30).chain(more).filter(|seed| is_wanted(*seed)) {
-        let (first, second) = (history(seed), history(seed));
+    for schedule in seeds(30).map(generate).chain(seeds(400).filter_map(generate_with_upstream)) {
+        let ([first, second], seed) = ([(); 2].map(|()| history::record(|| run(&schedule)).1), schedule.setup.seed);
         assert_eq!(first.iter().zip(&second).find(|(one, other)| one != other), None, "seed {seed}");
         assert!(first.len() == second.len() && first.len() > 20, "seed {seed}");
     }
