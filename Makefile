@@ -81,7 +81,7 @@ endif
 .PHONY: test
 # Tests with real processes mostly wait. The simulated ones would take the cores from them, so they run first.
 test: real_threads := $(or $(RUST_TEST_THREADS),10)
-test: setup ## unit tests, the simulation, and real servers (8 min cold); ONLY="refill:: grace::" selects tests by prefix
+test: setup ## unit tests, the simulation, and real servers (12 min cold); ONLY="refill:: grace::" selects tests by prefix
 	@status=0; $(more_descriptors); export $(test_environment) $(few_worlds); \
 	$(if $(ONLY),,$(quick) --test suite -- ::simulated $(skipped) || status=1;) \
 	$(quick) --tests -- --test-threads $(real_threads) $(or $(ONLY),--skip ::simulated) $(skipped) || status=1; \
@@ -108,7 +108,7 @@ test-linux: root setup-linux ## the tests that need root, namespaces, Linux or i
 	exit $$status
 
 .PHONY: worlds
-worlds: setup ## the simulation's own tests, optimized, with 1,000 random worlds or REDLOCK_SEEDS= (7 min, once built)
+worlds: setup ## the simulation's own tests, optimized, with 1,000 random worlds or REDLOCK_SEEDS= (12 min, once built)
 	$(test_environment) $(CARGO) test --locked --profile optimized --package simulation
 
 .PHONY: test-real
