@@ -15,8 +15,8 @@ use crate::holders::{Holders, MANY_LOCKS};
 use crate::inspectors;
 use crate::plan::{Kind, PRIMARIES, PROXIES, PlannedFault, Target};
 use crate::record::Record;
+use crate::replacement;
 use crate::rig::{Rig, check_for_panic};
-use crate::{clocks, replacement};
 
 /// Injects each of `faults` at its planned time. Returns when all have ended and the network is restored; the proxies
 /// may still be recovering.
@@ -68,20 +68,6 @@ async fn inject_one(rig: &Rig, record: &Arc<Record>, fault: PlannedFault) {
                 fault_index = record.fault_started(fault.clone());
                 fault_servers(rig, record, &fault, &mut servers).await;
             }
-        }
-        Target::Clocks => {
-            let mut servers = Vec::new();
-            for primary in &fault.primaries {
-                servers.push(rig.servers[*primary].lock().await);
-            }
-            let mut proxies = Vec::new();
-            for proxy in &rig.proxies {
-                proxies.push(proxy.lock().await);
-            }
-            let Some(known) = clocks::known_to_all(record, &proxies, &fault.primaries).await else { return };
-            fault_index = record.fault_started(fault.clone());
-            let clocks = rig.clocks.as_ref().expect("clock steps are planned only with fake clocks");
-            clocks.step(record, &fault, &servers, &proxies, &known).await;
         }
         Target::Links if fault.kind == Kind::SlowForMinutes => {
             let holders = Holders::take(rig, record, MANY_LOCKS).await;

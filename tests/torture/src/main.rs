@@ -1,8 +1,8 @@
 //! The torture test: injects every kind of fault, chosen from a seed, while 64 clients check the guarantees of twelve
 //! proxies. `make torture` runs it.
 //!
-//! In reading order: [`plan`] schedules the faults, and [`faults`], [`mod@clocks`], [`replacement`] and
-//! [`sentinels`] inject them into the processes that [`rig`] has started.
+//! In reading order: [`plan`] schedules the faults, and [`faults`], [`replacement`] and [`sentinels`] inject them into
+//! the processes that [`rig`] has started.
 //! The clients of [`clients`] run the workloads in [`workloads`]; their [`recorder`] logs the
 //! replies on their [`mod@line`]s. [`recovery`] checks the state after a fault phase; [`record`] holds the
 //! observations, [`score`] counts them, and [`report`] prints them. The clients of [`programs`] have their own adopted
@@ -17,22 +17,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, ValueEnum};
+use clap::{Parser, ValueEnum};
 use support::{Fleet, Kind, Proxy, ProxyOptions};
 
 mod recovery;
 mod recorder;
-mod clocks;
 mod clients;
 mod cluster;
 mod crowd;
 mod holders;
-mod keeping;
-mod reclaim;
+mod contest;
 mod probes;
-mod scenes;
-mod sites;
 mod stalls;
 mod stepping;
 mod line;
@@ -80,9 +75,6 @@ struct Arguments {
     /// Nothing but these faults
     #[arg(long, value_enum)]
     only: Option<Only>,
-    /// What the members are, with `--only keeping`
-    #[arg(long, value_enum, default_value_t = keeping::Topology::Servers)]
-    topology: keeping::Topology,
     /// With --only sentinel: the number of failovers, which replaces --minutes
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     failovers: u64,
@@ -113,8 +105,6 @@ enum Primaries {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Only {
-    /// Steps of clocks; needs valkey
-    Clock,
     /// One primary that is slow for minutes
     Slow,
     /// Three primaries restarted empty, one after the other, under 100,000 locks of an hour and 1,000 clients
@@ -129,20 +119,8 @@ enum Only {
     Cluster,
     /// Random programs on twelve adopted keys, checked for linearizability, and few other clients
     Adopted,
-    /// Holders of every kind, with default settings. Every lost lock needs an excuse
-    Keeping,
-    /// Majorities lose their data, and holders reclaim their locks
-    Reclaim,
-    /// The same, but previous holders lie in WITHIN, and that must be found
-    ReclaimLying,
-    /// Clean restarts, crashes, flushes, saves and clock steps, with `trust_disk`
-    TrustDisk,
-    /// Six short scenes in which nothing excuses a long pause
-    Pauses,
     /// Many session locks on one proxy through restarts, and then more than it can keep
     Crowd,
-    /// Twelve distant proxies contend. Every null needs a reason, and no waiter may be overtaken
-    Sites,
     /// One failure at a time, under contended locks of every kind. No client may be harmed
     Routine,
 }
@@ -166,28 +144,21 @@ fn main() -> ExitCode {
         Primaries::Dragonfly => (Kind::Dragonfly, "dragonfly"),
     };
     let proxy = arguments.proxy.unwrap_or_else(rig::built_proxy);
-    let fault_mix = match (kind.supports_fake_clock(), arguments.only) {
-        (_, Some(Only::UpstreamFailover)) => {
+    let fault_mix = match arguments.only {
+        Some(Only::UpstreamFailover) => {
             return ExitCode::from(u8::from(!upstream_failover::fail_over_often(&proxy, &arguments.settings)));
         }
-        (_, Some(Only::Rolling)) => return restart_all(kind, &proxy, &arguments.settings),
-        (_, Some(Only::Slow)) => FaultMix::OnlySlow,
-        (_, Some(Only::Adopted)) => FaultMix::OnlyAdopted,
-        (_, Some(Only::Failover)) => FaultMix::OnlyReplacements,
-        (_, Some(Only::Sentinel)) => FaultMix::OnlySentinels(arguments.failovers),
-        (_, Some(Only::Cluster)) => FaultMix::OnlyCluster,
-        (true, None) => FaultMix::Alternately,
-        (true, Some(Only::Clock)) => FaultMix::OnlyClocks,
-        (false, Some(Only::Clock)) => Arguments::command()
-            .error(ErrorKind::ArgumentConflict, format!("a {kind} server cannot be shown another time of day"))
-            .exit(),
-        _ => FaultMix::Clockless,
+        Some(Only::Rolling) => return restart_all(kind, &proxy, &arguments.settings),
+        Some(Only::Slow) => FaultMix::OnlySlow,
+        Some(Only::Adopted) => FaultMix::OnlyAdopted,
+        Some(Only::Failover) => FaultMix::OnlyReplacements,
+        Some(Only::Sentinel) => FaultMix::OnlySentinels(arguments.failovers),
+        Some(Only::Cluster) => FaultMix::OnlyCluster,
+        Some(Only::Crowd | Only::Routine) | None => FaultMix::All,
     };
     let only = arguments.only.and_then(|only| only.to_possible_value());
     let only = only.map_or_default(|only| format!(" ONLY={}", only.get_name()));
     let only = if let FaultMix::OnlySentinels(count) = fault_mix { format!("{only} FAILOVERS={count}") } else { only };
-    let topology = arguments.topology.to_possible_value().filter(|_| matches!(arguments.only, Some(Only::Keeping)));
-    let only = only + &topology.map_or_default(|topology| format!(" TOPOLOGY={}", topology.get_name()));
     let minutes = arguments.minutes;
     let settings: Vec<String> = arguments.settings.iter().map(|(key, value)| format!(" SET={key}={value}")).collect();
 
@@ -217,7 +188,7 @@ fn main() -> ExitCode {
         events: arguments.events,
         settings: arguments.settings,
     };
-    let run = run_and_report(arguments.only, arguments.topology, arguments.locks, &run_options, &mut report);
+    let run = run_and_report(arguments.only, arguments.locks, &run_options, &mut report);
     let (text, outcome) = runtime.expect("a runtime can be made").block_on(run);
     println!("\n{text}");
     save_report(&text, &only, name);
@@ -237,36 +208,30 @@ fn save_report(text: &str, only: &str, server: &str) {
 /// Returns the report's text, and the outcome.
 async fn run_and_report(
     only: Option<Only>,
-    topology: keeping::Topology,
     locks: u32,
     options: &RunOptions,
     report: &mut Report,
 ) -> (String, Outcome) {
     let span = Duration::from_secs(60 * options.minutes);
-    let (findings, has_passed) = match only {
-        Some(Only::Keeping) => keeping::run(options, topology).await,
-        Some(Only::Reclaim) => reclaim::run(options, false).await,
-        Some(Only::ReclaimLying) => reclaim::run(options, true).await,
-        Some(Only::TrustDisk) => reclaim::disks::run(options).await,
-        Some(Only::Pauses) => Box::pin(scenes::run(options)).await,
-        Some(Only::Crowd) => crowd::run(options, locks as usize).await,
-        Some(Only::Sites) => sites::run(options).await,
+    match only {
+        Some(Only::Crowd) => {
+            let (findings, has_passed) = crowd::run(options, locks as usize).await;
+            let outcome = Outcome::passed_if(has_passed);
+            (head("Many locks", &report.setting, outcome) + &findings, outcome)
+        }
         Some(Only::Routine) => {
             let (findings, outcome) = Box::pin(routine::run(options, span)).await;
-            return (head(routine::TITLE, &report.setting, outcome) + &findings, outcome);
+            (head(routine::TITLE, &report.setting, outcome) + &findings, outcome)
         }
         // The routine guarantees are those of this release with its default settings.
         None if options.settings.is_empty() && options.former_proxy.is_none() => {
-            return Box::pin(run_both_parts(options, span / 3, report)).await;
+            Box::pin(run_both_parts(options, span / 3, report)).await
         }
         _ => {
             Box::pin(run::run(options, report)).await;
-            return (report.markdown(), Outcome::passed_if(report.violations.is_empty()));
+            (report.markdown(), Outcome::passed_if(report.violations.is_empty()))
         }
-    };
-    let title = if matches!(only, Some(Only::Sites)) { "Contention between sites" } else { "Keeping locks" };
-    let outcome = Outcome::passed_if(has_passed);
-    (head(title, &report.setting, outcome) + &findings, outcome)
+    }
 }
 
 fn head(title: &str, setting: &Setting, outcome: Outcome) -> String {

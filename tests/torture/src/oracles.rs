@@ -1,6 +1,7 @@
 //! Judges a phase of random faults by the guarantees that have exceptions: final releases, keeping, pauses, true nulls
 //! and order. [`witnesses`] runs the clients, and [`outages`] finds the excuses in the schedule of faults.
 
+mod holder;
 mod outages;
 mod witnesses;
 
@@ -11,13 +12,12 @@ use std::time::Duration;
 use support::contention::Contention;
 use support::excuses::Excuse;
 
+use self::holder::{Fate, Way};
 pub(crate) use self::outages::Outages;
 pub(crate) use self::witnesses::Witnesses;
-use crate::keeping::holder::{Fate, Way};
+use crate::contest::{Contest, listing, probes_around};
 use crate::record::{NoQuorum, Record};
 use crate::recorder::Release;
-use crate::sites::contest::Contest;
-use crate::sites::findings::{listing, probes_around};
 
 /// How many cases each oracle has judged.
 pub(crate) type Judged = BTreeMap<&'static str, usize>;
@@ -108,7 +108,7 @@ impl Verdicts<'_> {
         }
     }
 
-    fn contention(&mut self, Contest { requests, errors, failures, .. }: &Contest, round_trips: &[Range<Duration>]) {
+    fn contention(&mut self, Contest { requests, errors, failures }: &Contest, round_trips: &[Range<Duration>]) {
         let contention = Contention { requests, probes: &probes_around(requests, round_trips) };
         self.count("true nulls: nulls", requests.iter().filter(|request| request.is_null()).count());
         let pairs =

@@ -3,11 +3,6 @@
 //! Faults are drawn from a shuffled deck, so that no kind is rare. Most leave a quorum of primaries intact; one in
 //! eight is *wide* and affects a majority, or two proxies.
 //!
-//! Clocks step only in cases that the guarantees cover. A proxy detects a step only if it has read the clock before, so
-//! all proxies must have been running for a while, and must keep running until the primary is marked. Fencing numbers
-//! rely either on the primaries' data or on clocks that agree, so a fault phase has either clock steps or other data
-//! loss, never both.
-//!
 //! Replacements are never wide: the guarantees do not cover a majority of members whose old servers live on.
 //!
 //! One fault phase in five is a long one, in which a single primary is slow all the time and nothing else fails.
@@ -44,8 +39,6 @@ const RECOVERY_TIME: Duration = Duration::from_millis(500);
 /// One in this many fault phases (periods of fault injection) consists of a single slow primary: the third phase, the
 /// eighth and so on.
 const SLOW_IN: u64 = 5;
-/// How long a proxy may take to reconnect to all primaries.
-const RECONNECT_TIME: Duration = Duration::from_secs(1);
 
 /// A kind of fault that the torture test injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,8 +51,6 @@ pub(crate) enum Kind {
     ScriptsFlushed,
     Replica,
     Replaced,
-    ClockForward,
-    ClockBack,
     Slow,
     OneWaySlow,
     CommandsLost,
@@ -96,8 +87,6 @@ pub(crate) enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Target {
     Primaries,
-    /// The fault makes the wall clocks of primaries jump.
-    Clocks,
     Links,
     Proxies,
     /// The fault floods proxies with RINSPECT and RLOCKS queries.
@@ -107,7 +96,7 @@ pub(crate) enum Target {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 26] = [
+    pub(crate) const ALL: [Kind; 24] = [
         Kind::KilledEmpty,
         Kind::KilledSnapshot,
         Kind::Stopped,
@@ -116,8 +105,6 @@ impl Kind {
         Kind::ScriptsFlushed,
         Kind::Replica,
         Kind::Replaced,
-        Kind::ClockForward,
-        Kind::ClockBack,
         Kind::Slow,
         Kind::OneWaySlow,
         Kind::CommandsLost,
@@ -146,8 +133,6 @@ impl Kind {
             Kind::ScriptsFlushed => "primary forgets scripts (SCRIPT FLUSH)",
             Kind::Replica => "primary a replica, and back",
             Kind::Replaced => "primary replaced, and the old server lives on",
-            Kind::ClockForward => "primary's clock steps forward",
-            Kind::ClockBack => "primary's clock steps back, later forward again",
             Kind::Slow => "links slow, with jitter",
             Kind::OneWaySlow => "links very slow one way",
             Kind::CommandsLost => "links lose commands, then reset",
@@ -199,7 +184,6 @@ impl Kind {
             | Kind::ShardIsolated
             | Kind::Resharding
             | Kind::MigrationAbandoned => Target::Primaries,
-            Kind::ClockForward | Kind::ClockBack => Target::Clocks,
             Kind::ProxyKilled | Kind::ProxyDrained | Kind::ProxyPaused => Target::Proxies,
             Kind::Inspectors => Target::Inspectors,
             Kind::MembershipChange => Target::Set,
@@ -209,12 +193,6 @@ impl Kind {
 
     /// Whether the fault can make primaries lose locks, so that they are quarantined.
     pub(crate) fn loses_data(self) -> bool {
-        self.loses_counters() || self.target() == Target::Clocks
-    }
-
-    /// Whether the fault can make primaries lose their fencing counters as well as their locks. No clock step is large
-    /// enough to expire the counters.
-    fn loses_counters(self) -> bool {
         matches!(self, Kind::KilledEmpty | Kind::KilledSnapshot | Kind::Flushed | Kind::Replica | Kind::Replaced)
     }
 
@@ -227,11 +205,11 @@ impl Kind {
     /// Returns the range, in milliseconds, from which the duration of such a fault is drawn.
     fn lasts(self) -> Range<u64> {
         match self {
-            Kind::Flushed | Kind::ScriptsFlushed | Kind::Reset | Kind::HalfClosed | Kind::ClockForward => 1..2,
+            Kind::Flushed | Kind::ScriptsFlushed | Kind::Reset | Kind::HalfClosed => 1..2,
             Kind::KilledEmpty | Kind::KilledSnapshot | Kind::ProxyKilled | Kind::ProxyDrained => 50..1_000,
             Kind::Truncated => 50..300,
             Kind::Replica => 300..1_500,
-            Kind::ClockBack | Kind::Replaced => 500..2_500,
+            Kind::Replaced => 500..2_500,
             Kind::HeldBack | Kind::ProxyPaused | Kind::Stopped => 100..2_500,
             Kind::Inspectors => 500..5_000,
             // Up to twice the silence timeout.
@@ -254,8 +232,7 @@ pub(crate) struct PlannedFault {
     /// connections.
     pub(crate) proxies: Vec<usize>,
     pub(crate) wide: bool,
-    /// A random number from which the fault's other parameters, such as a delay or the size of a clock jump, are
-    /// derived.
+    /// A random number from which the fault's other parameters, such as a delay, are derived.
     pub(crate) detail: u64,
 }
 
@@ -278,31 +255,17 @@ impl PlannedFault {
             _ => None,
         }
     }
-
-    /// Returns the size of a clock step in seconds: roughly log-uniform up to an hour for a forward step, and a few
-    /// seconds for a backward step.
-    pub(crate) fn seconds(&self) -> i64 {
-        if self.kind == Kind::ClockBack {
-            return 2 + i64::try_from(self.detail % 4).expect("few");
-        }
-        let about = 1 << (self.detail % 12);
-        i64::try_from((about + self.detail / 12 % about).min(3_600)).expect("an hour")
-    }
 }
 
 /// Which faults a run includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FaultMix {
-    /// The run injects every kind of fault except clock jumps, which need a server that supports a fake clock.
-    Clockless,
-    /// The run injects every kind of fault, with clock jumps only in every second fault phase.
-    Alternately,
-    /// The run injects only jumps of the primaries' clocks.
-    OnlyClocks,
+    /// The run injects every kind of fault.
+    All,
     /// The run's only fault is that one primary is slow.
     OnlySlow,
-    /// The run injects all faults except clock jumps and a lastingly slow primary. Most test clients use plain Redis
-    /// commands instead of RLOCK: they send random ones, such as `SET NX`, to adopted keys.
+    /// The run injects all faults except a lastingly slow primary. Most test clients use plain Redis commands instead
+    /// of RLOCK: they send random ones, such as `SET NX`, to adopted keys.
     OnlyAdopted,
     /// The run injects only failovers in which a promoted replica takes over a primary's address while the old server
     /// keeps running.
@@ -315,29 +278,13 @@ pub(crate) enum FaultMix {
 }
 
 impl FaultMix {
-    /// Whether the primaries' clocks jump in the fault phase with this number.
-    pub(crate) fn moves_clocks(self, number: u64) -> bool {
-        match self {
-            FaultMix::Clockless
-            | FaultMix::OnlySlow
-            | FaultMix::OnlyAdopted
-            | FaultMix::OnlyReplacements
-            | FaultMix::OnlySentinels(_)
-            | FaultMix::OnlyCluster => false,
-            FaultMix::Alternately => !number.is_multiple_of(2) && !self.is_slow(number),
-            FaultMix::OnlyClocks => true,
-        }
-    }
-
     /// Whether phase `number` is one in which a single primary is slow throughout and nothing else fails.
     pub(crate) fn is_slow(self, number: u64) -> bool {
         match self {
-            FaultMix::Clockless | FaultMix::Alternately => number % SLOW_IN == 2,
-            FaultMix::OnlyClocks
-            | FaultMix::OnlyAdopted
-            | FaultMix::OnlyReplacements
-            | FaultMix::OnlySentinels(_)
-            | FaultMix::OnlyCluster => false,
+            FaultMix::All => number % SLOW_IN == 2,
+            FaultMix::OnlyAdopted | FaultMix::OnlyReplacements | FaultMix::OnlySentinels(_) | FaultMix::OnlyCluster => {
+                false
+            }
             FaultMix::OnlySlow => true,
         }
     }
@@ -350,13 +297,8 @@ impl FaultMix {
             && !self.is_slow(number)
     }
 
-    fn includes(self, kind: Kind, number: u64) -> bool {
-        match kind.target() {
-            Target::Clocks => self.moves_clocks(number),
-            _ if self == FaultMix::OnlyClocks => false,
-            _ if self == FaultMix::OnlyReplacements => kind == Kind::Replaced,
-            _ => !(kind.loses_counters() && self.moves_clocks(number)),
-        }
+    fn includes(self, kind: Kind) -> bool {
+        self != FaultMix::OnlyReplacements || kind == Kind::Replaced
     }
 }
 
@@ -366,8 +308,6 @@ pub(crate) struct Timings {
     pub(crate) length: Duration,
     /// How long a primary is unavailable after losing data.
     pub(crate) quarantine: Duration,
-    /// How long the proxies need to detect a clock step and record it on the primary as a loss of data.
-    pub(crate) marking: Duration,
 }
 
 /// Returns the faults of one phase, sorted by start time. All of them end within the phase.
@@ -393,10 +333,8 @@ pub(crate) fn phase(seed: u64, number: u64, fault_mix: FaultMix, timings: &Timin
             return faults;
         }
         if deck.is_empty() {
-            let included = Kind::ALL.into_iter().filter(|kind| fault_mix.includes(*kind, number));
-            // A step of many clocks is indistinguishable from a step of the proxy's own clock.
-            let may_be_wide =
-                |kind: Kind| kind != Kind::Replaced && !matches!(kind.target(), Target::Clocks | Target::Inspectors);
+            let included = Kind::ALL.into_iter().filter(|kind| fault_mix.includes(*kind));
+            let may_be_wide = |kind: Kind| !matches!(kind, Kind::Replaced | Kind::Inspectors);
             let card = |kind: Kind| (kind, may_be_wide(kind) && random.random_ratio(1, WIDE_IN));
             deck = included.map(card).collect();
             deck.shuffle(&mut random);
@@ -484,7 +422,7 @@ fn fault(
     let count = random.random_range(count);
     let affected = choose(random, victims, count);
     let (primaries, proxies) = match kind.target() {
-        Target::Primaries | Target::Clocks | Target::Set => (affected, Vec::new()),
+        Target::Primaries | Target::Set => (affected, Vec::new()),
         Target::Proxies | Target::Inspectors => (Vec::new(), affected),
         Target::Links => {
             let proxies = random.random_range(1..=PROXIES);
@@ -507,9 +445,6 @@ struct Occupancy {
     busy: [Duration; PRIMARIES],
     impaired: [Duration; PRIMARIES],
     busy_proxies: [Duration; PROXIES],
-    /// The time by which the proxies will have detected the latest jump of a primary's clock. No proxy fault or further
-    /// jump may start earlier.
-    stepping: Duration,
 }
 
 impl Occupancy {
@@ -523,16 +458,12 @@ impl Occupancy {
         if kind.target() == Target::Inspectors {
             return Some(((0..PROXIES).collect(), 1..SITES + 1));
         }
-        let proxies_are_there = |so_long: Duration| self.busy_proxies.iter().all(|until| *until + so_long <= now);
         if kind.target() == Target::Proxies {
-            if self.stepping > now || !proxies_are_there(Duration::ZERO) {
+            if self.busy_proxies.iter().any(|until| *until > now) {
                 return None;
             }
             let first = if kind == Kind::ProxyPaused { LONG_LIVED_PROXY } else { LONG_LIVED_PROXY + 1 };
             return Some(((first..PROXIES).collect(), if wide { 2..3 } else { 1..2 }));
-        }
-        if kind.target() == Target::Clocks && (self.stepping > now || !proxies_are_there(RECONNECT_TIME)) {
-            return None;
         }
         let free = primaries(&self.busy);
         if wide {
@@ -551,14 +482,9 @@ impl Occupancy {
     }
 
     fn note(&mut self, fault: &PlannedFault, timings: &Timings) {
-        let mut over = fault.at + fault.lasts;
-        match fault.kind.target() {
-            Target::Proxies => fault.proxies.iter().for_each(|proxy| self.busy_proxies[*proxy] = over),
-            Target::Clocks => {
-                over += timings.marking;
-                self.stepping = over;
-            }
-            Target::Primaries | Target::Links | Target::Inspectors | Target::Set => {}
+        let over = fault.at + fault.lasts;
+        if fault.kind.target() == Target::Proxies {
+            fault.proxies.iter().for_each(|proxy| self.busy_proxies[*proxy] = over);
         }
         let aftermath = if fault.kind.loses_data() { timings.quarantine } else { RECOVERY_TIME };
         for primary in &fault.primaries {

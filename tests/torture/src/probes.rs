@@ -1,17 +1,17 @@
 //! Asks each proxy for a fresh name ten times a second. Every pause of grants needs an [excuse](support::pauses).
 
-use std::fmt::Write as _;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use support::excuses::Excused;
-use support::pauses::{Event, Timeline, Trouble};
+use futures_util::future::join_all;
+use support::contention::PROBE_INTERVAL;
 use support::resp::encode_command;
-use support::{ByteClient, Proxy, Value, unique_key};
+use support::{ByteClient, Value, unique_key};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::line::Line;
 use crate::record::NoQuorum;
 
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -34,11 +34,7 @@ pub(crate) struct Probes {
 
 impl Probes {
     /// Measures times from `began`.
-    pub(crate) fn start(proxies: &[Proxy], began: Instant) -> Self {
-        Self::at(&proxies.iter().map(Proxy::address).collect::<Vec<_>>(), 3_000, began)
-    }
-
-    pub(crate) fn at(addresses: &[String], ttl_ms: u64, began: Instant) -> Self {
+    pub(crate) fn start(addresses: &[String], ttl_ms: u64, began: Instant) -> Self {
         let replies: Vec<_> = addresses.iter().map(|_| Arc::default()).collect();
         let probes = addresses.iter().zip(&replies);
         let tasks =
@@ -64,27 +60,6 @@ impl Probes {
             errors.into_iter().map(move |(at, text)| NoQuorum { at, proxy, text })
         })
     }
-
-    /// Returns lines for the report, and whether every pause has an excuse. `stalls` of the machine excuse one too.
-    pub(crate) fn judge(&self, mut timeline: Timeline, stalls: &[Range<Duration>]) -> (String, bool) {
-        let members: Vec<usize> = (0..timeline.members).collect();
-        let stalls = stalls.iter().map(|during| Event {
-            members: members.clone(),
-            during: during.clone(),
-            trouble: Trouble::Away,
-        });
-        timeline.events.extend(stalls);
-        let (run, grants) = self.grants();
-        let pauses: Vec<_> = grants.iter().flat_map(|grants| timeline.unexcused(grants, run.clone())).collect();
-        let mut excused = Excused::default();
-        excused.extend(grants.iter().flat_map(|grants| timeline.excused(grants, run.clone())));
-        let count = grants.concat().len();
-        let mut text = format!("- fresh names granted: {count}; pauses without an excuse: {}\n", pauses.len());
-        for pause in &pauses {
-            let _ = writeln!(text, "  - {pause:.1?}");
-        }
-        (format!("{text}\n{excused}\n"), pauses.is_empty())
-    }
 }
 
 async fn probe(address: String, ttl_ms: u64, began: Instant, replies: Arc<Mutex<Replies>>) {
@@ -108,5 +83,23 @@ async fn probe(address: String, ttl_ms: u64, began: Instant, replies: Arc<Mutex<
         });
         requests.try_join_next();
         sleep(INTERVAL).await;
+    }
+}
+
+/// Measures round trips to the slowest of `addresses`. No lock command is used, so a slow engine excuses nothing.
+pub(crate) async fn ping(addresses: Vec<String>, began: Instant, is_over: impl Fn() -> bool) -> Vec<Range<Duration>> {
+    let mut clients: Vec<_> = addresses.iter().map(|address| Line::new(0, address)).collect();
+    let mut probes = Vec::new();
+    // A probe counts from when it was due, so that a stall between two probes is measured too.
+    let mut due = began.elapsed();
+    loop {
+        join_all(clients.iter_mut().map(|client| client.call(&["PING"]))).await;
+        let now = began.elapsed();
+        probes.push(due..now);
+        if is_over() {
+            return probes;
+        }
+        due = now.max(due + PROBE_INTERVAL);
+        tokio::time::sleep_until((began + due).into()).await;
     }
 }

@@ -34,9 +34,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(40);
 const MAX_PAUSE_ON_CLUSTER: Duration = Duration::from_millis(200);
 /// How long the linearizability checker may take for the history of one key.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
-/// The longest time that the linearizability checker allows for a late message or a backward clock step. A fault can
-/// hold a message for 2.5 s, and another can then pause the primary or proxy for as long. A clock steps back by up to 5
-/// s.
+/// The longest time that the linearizability checker allows for a late message. A fault can hold a message for 2.5 s,
+/// and another can then pause the primary or proxy for as long.
 const MAX_DELAY: Duration = Duration::from_secs(6);
 
 /// The clients that send random commands to adopted locks during one fault phase, with one history per key that is then

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::ClientPool;
 use crate::record::Record;
-use crate::rig::{MARKING, Rig};
+use crate::rig::Rig;
 
 /// The time allowed after the faults end for proxies to reconnect and grant locks again, in addition to the quarantine.
 /// Includes a margin for a busy machine.
@@ -140,16 +140,6 @@ pub(crate) async fn settled(rig: &Rig, record: &Record) {
             return;
         }
         sleep(2 * EVERY).await;
-    }
-}
-
-/// Sets the primaries' fake clocks to the same time, and waits until all primaries vote. Call it while no lock is held:
-/// moving a clock forward expires locks, and a proxy may not notice that if all clocks move.
-pub(crate) async fn clocks_agree(rig: &Rig, record: &Record) {
-    if let Some(clocks) = &rig.clocks {
-        clocks.agree();
-        sleep(MARKING).await;
-        all_vote(rig, record).await;
     }
 }
 

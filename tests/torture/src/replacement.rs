@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use support::{Relay, Server, TIMEOUT, Value};
+use support::{Relay, Server, ServerOptions, TIMEOUT, Value};
 use tokio::time::{sleep, timeout};
 
 use crate::plan::{PlannedFault, SITES};
@@ -20,7 +20,7 @@ const LAG_MS: u64 = 200;
 /// Fails over from `server`, the test's server number `index`, to a new replica while both keep running, and sometimes
 /// back again. Finally kills the one that is no longer used, and leaves the other in `server`.
 pub(crate) async fn replace(rig: &Rig, fault: &PlannedFault, index: usize, server: &mut Server) {
-    let mut successor = Server::start(rig.kind, rig.server_options(index)).await;
+    let mut successor = Server::start(rig.kind, ServerOptions::default()).await;
     replicate(&successor, server).await;
     successor.promote().await;
 

@@ -13,7 +13,6 @@ use support::{Cluster, Footprint, Kind, Proxy, ProxyOptions, Relay, Server, Serv
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::clients::{LONG_TTL, LONGEST_TTL};
-use crate::clocks::Clocks;
 use crate::cluster;
 use crate::plan::{DISTANCE, FaultMix, MINORITY, PRIMARIES, PROXIES, SITES};
 use crate::record::Record;
@@ -22,7 +21,6 @@ use crate::sentinels::{self, Sentinels};
 
 // The proxy's defaults, in milliseconds.
 const NODE_TIMEOUT: u64 = 500;
-const PROBE_INTERVAL: u64 = 1_000;
 pub(crate) const SILENCE_TIMEOUT: u64 = 1_000;
 /// The proxies' shutdown grace period.
 const GRACE: u64 = 3_000;
@@ -57,8 +55,6 @@ pub(crate) struct Rig {
     pub(crate) sentinels: Option<Sentinels>,
     /// The Redis Cluster whose hash slots serve as the primaries, in a run on a cluster. `servers` is then empty.
     pub(crate) cluster: Option<Mutex<Cluster>>,
-    /// The primaries' fake wall clocks, or `None` if this run cannot use fake clocks.
-    pub(crate) clocks: Option<Clocks>,
     /// The fault-injecting TCP relays, indexed by proxy and then by server, or by sentinel in a run with sentinels.
     pub(crate) relays: Vec<Vec<Relay>>,
     pub(crate) proxies: Vec<Mutex<Proxy>>,
@@ -80,9 +76,6 @@ pub(crate) const QUARANTINE: Duration = Duration::from_millis(LONGEST_TTL + LONG
 
 /// The time budgeted for a quarantined primary to vote again with `refill=on`.
 pub(crate) const REFILL: Duration = Duration::from_secs(2);
-/// An upper bound on the time that the proxies need to detect a clock step, compare with the other primaries, and
-/// rewrite the primary's marker.
-pub(crate) const MARKING: Duration = Duration::from_millis(PROBE_INTERVAL + SILENCE_TIMEOUT + 800);
 
 impl Rig {
     /// Starts all processes. If `former_proxy` names an older proxy binary, the last proxy initially runs that.
@@ -95,10 +88,9 @@ impl Rig {
         let settings: &Vec<_> =
             &defaults.map(|(key, value)| (key.into(), value.into())).chain(run_options.settings.clone()).collect();
         let has_sentinels = matches!(run_options.fault_mix, FaultMix::OnlySentinels(_));
-        let clocks = (kind.supports_fake_clock() && !has_sentinels && !has_cluster).then(Clocks::new);
         let mut servers = Vec::new();
-        for index in (0..=PRIMARIES).filter(|_| !has_cluster) {
-            servers.push(Server::start(kind, server_options(clocks.as_ref(), index)).await);
+        for _ in (0..=PRIMARIES).filter(|_| !has_cluster) {
+            servers.push(Server::start(kind, ServerOptions::default()).await);
         }
         let sentinels = if has_sentinels { Some(Sentinels::start(&mut servers[..PRIMARIES]).await) } else { None };
         let upstream = Server::start(kind, ServerOptions::default()).await;
@@ -108,7 +100,7 @@ impl Rig {
                 cluster::connect(cluster, proxy, options([], settings))
             } else if let Some(sentinels) = &sentinels {
                 let links = sentinels.relays(seed);
-                (options([], settings).set("primaries", sentinels::primaries(&links, PRIMARIES)), links)
+                (options([], settings).set("primaries", sentinels::primaries(&links)), links)
             } else {
                 let round_trip = |server: usize| DISTANCE * u32::from(server % SITES != proxy % SITES);
                 let link =
@@ -132,18 +124,12 @@ impl Rig {
             replacements: Semaphore::new(MINORITY),
             sentinels,
             cluster: cluster.map(Mutex::new),
-            clocks,
             relays,
             addresses: proxies.iter().map(Proxy::address).collect(),
             proxies: proxies.into_iter().map(Mutex::new).collect(),
             logged,
             counters: Plain::default(),
         }
-    }
-
-    /// Returns the options for a server at this index.
-    pub(crate) fn server_options(&self, index: usize) -> ServerOptions {
-        server_options(self.clocks.as_ref(), index)
     }
 
     /// Returns the port of the server at this index.
@@ -351,14 +337,6 @@ pub(crate) fn check_for_panic(record: &Record, number: usize, proxy: &Proxy) {
         record.report_violation(format!("proxy {number} has ended by itself ({status}):\n{}", proxy.log()));
     } else if proxy.log().contains("panicked") {
         record.report_violation(format!("proxy {number} has panicked:\n{}", proxy.log()));
-    }
-}
-
-fn server_options(clocks: Option<&Clocks>, index: usize) -> ServerOptions {
-    match clocks {
-        // The spare needs no fake clock: runs with clock steps have no membership changes.
-        Some(clocks) if index < PRIMARIES => ServerOptions::default().shown(clocks.shown(index)),
-        _ => ServerOptions::default(),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::programs::Programs;
 use crate::record::{Record, Round};
 use crate::recovery::{self, Growth};
 use crate::report::{COUNTERS, Report};
-use crate::rig::{MARKING, QUARANTINE, REFILL, Rig};
+use crate::rig::{QUARANTINE, REFILL, Rig};
 use crate::routine::Selection;
 use crate::score::Mode;
 
@@ -144,7 +144,7 @@ async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record
     let programs = Programs::start(&pool, &mut clients, run_options.program_keys(), rig, seed);
     let witnesses = Witnesses::start(rig, &pool, run_options, number);
     let began = record.now();
-    let timings = Timings { length, quarantine: if rig.refills() { REFILL } else { QUARANTINE }, marking: MARKING };
+    let timings = Timings { length, quarantine: if rig.refills() { REFILL } else { QUARANTINE } };
     let faults = plan::phase(run_options.seed, number, run_options.fault_mix, &timings);
     let judging = async {
         loop {
@@ -152,7 +152,7 @@ async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record
             record.judge();
         }
     };
-    let changes = rig.clocks.is_none() && run_options.fault_mix.changes_members(number);
+    let changes = run_options.fault_mix.changes_members(number);
     let phase = async {
         let all_healed = Notify::new();
         let faults = async {
@@ -187,9 +187,6 @@ async fn run_phase(run_options: &RunOptions, rig: &Arc<Rig>, record: &Arc<Record
     recovery::stop_clients(record, &pool, clients).await;
     recovery::settled(rig, record).await;
     report.programs += programs.judge(record).await;
-    if run_options.fault_mix.moves_clocks(number) {
-        recovery::clocks_agree(rig, record).await;
-    }
     rig.check_for_panics(record).await;
     record.judge();
     report.logged += record.judge_logs(&rig.logged);

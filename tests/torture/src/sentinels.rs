@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::holders::{FEW_LOCKS, Holders};
-use crate::plan::{Kind, PROXIES, PlannedFault};
+use crate::plan::{Kind, PRIMARIES, PROXIES, PlannedFault};
 use crate::record::Record;
 use crate::rig::Rig;
 
@@ -26,7 +26,7 @@ const EVERY: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Sentinels {
     all: Vec<Sentinel>,
-    pub(crate) replicas: Vec<Mutex<Server>>,
+    replicas: Vec<Mutex<Server>>,
 }
 
 impl Sentinels {
@@ -65,7 +65,7 @@ impl Sentinels {
     }
 
     /// Returns the master's address if all sentinels agree on it, know each other, and see a synchronized replica.
-    pub(crate) async fn stable_master(&self, primary: usize) -> Option<String> {
+    async fn stable_master(&self, primary: usize) -> Option<String> {
         let mut masters = Vec::new();
         for sentinel in &self.all {
             let master = sentinel.command(&["SENTINEL", "MASTER", &service(primary)]).await;
@@ -95,10 +95,10 @@ impl Sentinels {
 }
 
 /// Returns the value of the `primaries` setting for a proxy that reaches the sentinels through these TCP relays.
-pub(crate) fn primaries(relays: &[Relay], count: usize) -> String {
+pub(crate) fn primaries(relays: &[Relay]) -> String {
     let addresses: Vec<String> = relays.iter().map(Relay::address).collect();
     let entry = |primary| format!("{{sentinels: {addresses:?}, service: {}}}", service(primary));
-    format!("[{}]", (0..count).map(entry).collect::<Vec<_>>().join(", "))
+    format!("[{}]", (0..PRIMARIES).map(entry).collect::<Vec<_>>().join(", "))
 }
 
 fn service(primary: usize) -> String {

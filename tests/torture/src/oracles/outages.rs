@@ -8,10 +8,9 @@ use support::contention::Request;
 use support::excuses::{Excuse, Impairment, Loss, Schedule};
 use support::pauses::{Event, REFILL, Timeline, Trouble};
 
+use super::holder::{Way, margin};
 use super::{LateRenewal, Ping};
 use crate::clients::LONGEST_TTL;
-use crate::keeping::holder::Way;
-use crate::keeping::margin;
 use crate::plan::{JITTER, Kind, MINORITY, PRIMARIES, PROXIES, Target};
 use crate::record::{Record, Round, SeenFault};
 use crate::replacement::fails_back;
@@ -113,8 +112,8 @@ impl Outages {
             || matches!(fault.kind, Kind::Stopped | Kind::Saving | Kind::ClientsPaused | Kind::Drip | Kind::HeldBack);
         let during = match fault.kind {
             Kind::ScriptsFlushed | Kind::Inspectors => return,
-            // These lose data only in their second part.
-            Kind::KilledSnapshot | Kind::ClockBack => *from + fault.lasts..to + RECONNECT,
+            // This loses data only in its second part.
+            Kind::KilledSnapshot => *from + fault.lasts..to + RECONNECT,
             Kind::Replica => *from..to + REPLICA_RECHECK + RECONNECT,
             Kind::Replaced if fails_back(fault) => *from..to + FAILBACK,
             Kind::HalfOpen => *from..*from + Duration::from_millis(SILENCE_TIMEOUT) + RECONNECT,
@@ -144,8 +143,7 @@ impl Outages {
         let unnoticed = *from..to.unwrap_or(now) + RECONNECT;
         let recently = from.saturating_sub(self.losses.quarantine)..unnoticed.end;
         let is_new = |view: &View| view.restarts.iter().any(|it| overlap(it, &recently));
-        let is_traceless =
-            matches!(fault.kind, Kind::Replica | Kind::Replaced) || fault.kind.target() == Target::Clocks;
+        let is_traceless = matches!(fault.kind, Kind::Replica | Kind::Replaced);
         for member in fault.primaries.iter().copied() {
             let is_cut_off =
                 |it: &&Impairment| it.member == member && self.is_silent(it) && overlap(&it.during, &unnoticed);

@@ -12,7 +12,6 @@ use crate::plan::{Kind, PlannedFault};
 use crate::record::{Round, SeenFault};
 use crate::recorder::{AcquireOptions, Held, Recorder};
 use crate::rig::QUARANTINE;
-use crate::sites::contest::Lock;
 
 const MINORITY: &[usize] = &[0, 1];
 const EVERY_PROXY: &[usize; crate::plan::PROXIES] = &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11];
@@ -50,7 +49,7 @@ fn request(proxy: usize, during: Range<u64>, wait: u64, is_granted: bool) -> Req
 }
 
 fn contest(requests: [Request; 2]) -> Observed {
-    let contest = Contest { lock: Lock::Plain, requests: requests.into(), failures: Vec::new(), errors: Vec::new() };
+    let contest = Contest { requests: requests.into(), failures: Vec::new(), errors: Vec::new() };
     let pings = (0..500).map(|tick| (None, ms(10 * tick)..ms(10 * tick + 1))).collect();
     Observed { contests: vec![contest], pings, ..Observed::default() }
 }

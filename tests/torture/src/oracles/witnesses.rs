@@ -1,5 +1,5 @@
-//! Runs the clients of the `keeping`, `pauses` and `sites` modes during a phase of random faults, on keys of their own,
-//! and clients that renew the tokens which the workloads have released.
+//! Runs holders, contests and probes during a phase of random faults, on keys of their own, and clients that renew the
+//! tokens which the workloads have released.
 
 use std::iter::repeat;
 use std::path::PathBuf;
@@ -10,18 +10,17 @@ use support::{Random, Relay, Value, unique_key};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::holder::{Fate, Holder, Stop, Way};
 use super::{LateRenewal, Observed, Ping};
 use crate::clients::{ClientPool, LONGEST_TTL};
-use crate::keeping::holder::{Fate, Holder, Stop, Way};
+use crate::contest::{Arena, Contest, Lock, QUEUE, RACE};
 use crate::line::{Line, is_failure};
 use crate::plan::DISTANCE;
-use crate::probes::Probes;
+use crate::probes::{Probes, ping};
 use crate::record::Record;
 use crate::recorder::Release;
 use crate::rig::Rig;
 use crate::run::RunOptions;
-use crate::sites::contest::{Arena, Contest, Lock, QUEUE, RACE};
-use crate::sites::ping;
 
 pub(crate) struct Witnesses {
     stop: watch::Sender<()>,
@@ -70,7 +69,7 @@ impl Witnesses {
             async move { pings.await.into_iter().map(|ping| (proxy, ping)).collect() }
         };
         let pings = (0..).map(Some).zip(addresses.clone()).chain([(None, route.address())]).map(measure).collect();
-        let probes = Probes::at(addresses, LONGEST_TTL, arena.began);
+        let probes = Probes::start(addresses, LONGEST_TTL, arena.began);
         Some(Self { stop, probes, holders, contests, renewals, stop_pings, pings, _route: route })
     }
 
@@ -106,7 +105,7 @@ async fn keep(
         let key = unique_key("torture:kept");
         let ttl = Duration::from_millis(arena.ttl_ms);
         let holder = Holder { way, ttl, key, proxy: arena.addresses[proxy].clone(), began: arena.began };
-        fates.push((proxy, way, holder.hold(program.clone(), stop.clone()).await.1));
+        fates.push((proxy, way, holder.hold(program.clone(), stop.clone()).await));
     }
     fates
 }

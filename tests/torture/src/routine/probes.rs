@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use super::deployment::Deployment;
 use super::periods::{Period, length, overlap, union};
 use super::timing::SCHEDULING;
-use crate::sites::ping;
+use crate::probes::ping;
 
 pub(super) struct Probes {
     by_member: JoinSet<(usize, Vec<Period>)>,

@@ -8,9 +8,9 @@ use std::time::Duration;
 use support::contention::{Contention, Mode, PROBE_INTERVAL, Request};
 
 use super::{Harm, Judge, MAX_DELAY};
+use crate::contest::listing;
 use crate::routine::journal::{Hold, Reply};
 use crate::routine::periods::{Period, overlap};
-use crate::sites::findings::listing;
 
 /// For how long a new proxy may not know of a queue.
 const NEW_PROXY: Duration = Duration::from_secs(1);

@@ -51,13 +51,12 @@ pub(crate) struct Holder {
 pub(crate) type Stop = watch::Receiver<()>;
 
 impl Holder {
-    pub(crate) async fn hold(self, program: PathBuf, stop: Stop) -> (Way, Fate) {
-        let fate = match self.way {
+    pub(crate) async fn hold(self, program: PathBuf, stop: Stop) -> Fate {
+        match self.way {
             Way::Run => self.run_job(program, stop).await,
             Way::Session => self.bind(stop).await,
             Way::RextendWithin | Way::Rextend | Way::Adopted => self.renew(stop).await,
-        };
-        (self.way, fate)
+        }
     }
 
     async fn run_job(&self, program: PathBuf, mut stop: Stop) -> Fate {
@@ -148,4 +147,9 @@ impl Holder {
     fn validity(&self) -> Duration {
         self.ttl * 99 / 100
     }
+}
+
+/// Returns the oracle's allowance for a reconnect and a retry. Retries are spaced by a 24th of the ttl.
+pub(crate) fn margin(loss: &Loss) -> Duration {
+    Duration::from_millis(500) + loss.ttl / 24
 }

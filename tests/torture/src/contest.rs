@@ -1,9 +1,10 @@
 //! One contest: clients of several proxies each request a fresh lock once, hold it, and release it.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use support::contention::{Mode, Request};
+use support::contention::{Contention, Mode, PROBE_INTERVAL, Request};
 use support::history::Answer;
 use support::{History, Random, Value, unique_key};
 use tokio::time::sleep;
@@ -24,7 +25,7 @@ pub(crate) struct Arena {
 }
 
 /// The kind of lock that a contest is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lock {
     /// Also with `FENCE`, `SESSION` or `OWNER`.
     Plain,
@@ -59,9 +60,8 @@ pub(crate) const QUEUE: Shape = Shape {
 
 /// What the clients of a contest have observed.
 pub(crate) struct Contest {
-    pub(crate) lock: Lock,
     pub(crate) requests: Vec<Request>,
-    /// Failed requests and releases, which only a run with faults may have.
+    /// Failed requests and releases, which the faults may explain.
     pub(crate) failures: Vec<String>,
     /// Unexpected replies, starved waiters, and locks with two holders.
     pub(crate) errors: Vec<String>,
@@ -97,7 +97,7 @@ impl Contest {
                 wait_ms: if lock == Lock::Adopted { 0 } else { random.pick(shape.waits_ms) },
             });
         }
-        let mut contest = Self { lock, requests: Vec::new(), failures: Vec::new(), errors: Vec::new() };
+        let mut contest = Self { requests: Vec::new(), failures: Vec::new(), errors: Vec::new() };
         let mut history = History::new();
         let outcomes = join_all(clients.iter_mut().map(|client| client.contend(arena.began))).await;
         for (client, (request, token)) in clients.iter().zip(outcomes) {
@@ -209,4 +209,30 @@ impl Client {
             history.given_up(grant, request.answered + self.hold);
         }
     }
+}
+
+/// The oracles search the probes for each pair of requests, which would be too slow with those of a whole phase.
+pub(crate) fn probes_around(requests: &[Request], probes: &[Range<Duration>]) -> Vec<Range<Duration>> {
+    let start = requests.iter().map(|request| request.sent).min().unwrap_or_default();
+    let end = requests.iter().map(|request| request.released.unwrap_or(request.answered)).max().unwrap_or_default();
+    probes
+        .iter()
+        .filter(|probe| start <= probe.end + PROBE_INTERVAL && probe.start <= end + PROBE_INTERVAL)
+        .cloned()
+        .collect()
+}
+
+pub(crate) fn listing(contention: Contention<'_>) -> String {
+    let mut requests = contention.requests.to_vec();
+    requests.sort_by_key(|request| request.sent);
+    let line = |Request { proxy, keys, mode, wait, sent, answered, released, has_failed }| {
+        let refusal = if has_failed { "failed" } else { "null" };
+        let outcome = released.map_or(refusal.to_owned(), |at| format!("granted, released by {at:.3?}"));
+        let round_trip = contention.round_trip(sent..answered);
+        let keys = keys.join(" ");
+        format!(
+            "{sent:.3?} to {answered:.3?}, proxy {proxy}, {mode:?} {keys}, WAIT {wait:?}, R {round_trip:.0?}: {outcome}"
+        )
+    };
+    requests.into_iter().map(line).collect::<Vec<_>>().join("\n")
 }
