@@ -141,12 +141,9 @@ excuses! {
     TAKEN_OVER, "lost lock: take-over", "the guarantees";
     NO_RECORD, "lost lock: not yet repaired", "limit 3.2";
     QUARANTINE, "lost lock: quarantine", "limit 3.1";
-    BEFORE_GRACE, "lost lock: before the grace period", "limit 3.3";
-    NO_RECLAIM, "lost lock: no reclaim", "limit 3.4";
     NO_SOUND_MAJORITY, "pause: no sound majority", "limit 5.1";
     MAJORITY_LOST, "pause: a majority lost its data", "limit 5.2";
     OVERLOAD, "pause: overload", "limit 5.5";
-    CLOCK_STEP, "pause: clock step", "limit 5.4";
     LASTING_RECORDS, "null: lasting records", "limit 6.3";
     FAILING_MULTI_LOCK, "null: a failing RMLOCK", "limit 6.5";
     PASSED_OVER, "overtaken: passed over", "limit 8.1";

@@ -15,12 +15,8 @@ pub const PAUSE: Duration = Duration::from_secs(1);
 pub const REFILL: Duration = Duration::from_secs(6);
 /// The time from a member's return after which it may be in its grace period, where it is not refilled.
 const UNTIL_GRACE: Duration = Duration::from_secs(4);
-/// The time in which a proxy replaces a snapshot that has a seal.
-const RESEALING: Duration = Duration::from_secs(2);
 /// The time in which the members that answer record a loss.
 const RECORDING: Duration = Duration::from_secs(1);
-/// How much the clocks of a majority may gain within a quarantine.
-const TOLERATED_GAIN: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(50);
 
 /// What happens to some members.
@@ -28,14 +24,8 @@ const TICK: Duration = Duration::from_millis(50);
 pub enum Trouble {
     /// They do not answer, but keep running.
     Away,
-    /// They restart with all their records, under `trust_disk`.
-    Restart,
     /// They lose records, or cannot prove that they have not.
     Loss,
-    /// An operator saves a snapshot.
-    Save,
-    /// Their clocks step forward.
-    Step(Duration),
 }
 
 /// One entry of the schedule.
@@ -64,7 +54,6 @@ pub struct Timeline {
 enum Records {
     #[default]
     Sound,
-    Intact,
     Lost,
 }
 
@@ -81,7 +70,25 @@ struct Member {
     /// When its refill became possible.
     refill_from: Duration,
     is_unrefillable: bool,
-    unsealed_until: Duration,
+}
+
+impl Event {
+    fn strike(&self, members: &mut [Member]) {
+        let now = self.during.start;
+        for index in self.members.iter().filter(|_| self.trouble == Trouble::Loss) {
+            members[*index] = Member {
+                records: Records::Lost,
+                lost_at: self.during.end,
+                since: now,
+                refill_from: now,
+                is_unrefillable: false,
+                ..members[*index]
+            };
+            for member in &mut *members {
+                member.is_recorded = false;
+            }
+        }
+    }
 }
 
 impl Timeline {
@@ -111,14 +118,13 @@ impl Timeline {
     /// Returns the periods before `end` in which no lock needs to be granted.
     pub fn excuses(&self, end: Duration) -> Vec<(Range<Duration>, Excuse)> {
         let mut excuses = Vec::new();
-        let steps = self.replay(end, |now, members| {
+        self.replay(end, |now, members| {
             if members.iter().filter(|member| member.records == Records::Lost).count() > self.members / 2 {
                 excuses.push((now..now + TICK, Excuse::MAJORITY_LOST));
             } else if !self.is_majority(members, |member| member.records == Records::Sound) {
                 excuses.push((now..now + TICK, Excuse::NO_SOUND_MAJORITY));
             }
         });
-        excuses.extend(steps.into_iter().map(|period| (period, Excuse::CLOCK_STEP)));
         excuses
     }
 
@@ -136,62 +142,17 @@ impl Timeline {
         quarantines
     }
 
-    /// Shows the members to `on_tick` until `end`. Returns the periods in which clock steps hold grants back.
-    fn replay(&self, end: Duration, mut on_tick: impl FnMut(Duration, &[Member])) -> Vec<Range<Duration>> {
+    /// Shows the members to `on_tick` until `end`.
+    fn replay(&self, end: Duration, mut on_tick: impl FnMut(Duration, &[Member])) {
         let mut members = vec![Member::default(); self.members];
-        let mut steps = Vec::new();
         let first = self.events.iter().map(|event| event.during.start).min().unwrap_or(end);
         for now in (0..).map(|tick| first + TICK * tick).take_while(|now| *now < end) {
             for event in self.events.iter().filter(|event| (now..now + TICK).contains(&event.during.start)) {
-                steps.extend(self.strike(event, &mut members));
+                event.strike(&mut members);
             }
             self.recover(now, &mut members);
             on_tick(now, &members);
         }
-        steps
-    }
-
-    /// Returns for how long grants may be held back.
-    fn strike(&self, event: &Event, members: &mut [Member]) -> Option<Range<Duration>> {
-        let (now, affected) = (event.during.start, || event.members.iter().copied());
-        let answering = affected().filter(|index| !members[*index].is_away).count();
-        let is_shared_step = matches!(event.trouble, Trouble::Step(_)) && answering > self.members / 2;
-        let gain = self.gain_at(now);
-        for index in affected() {
-            let member = &mut members[index];
-            let is_sealed = member.records != Records::Lost && !member.is_unrefillable && now >= member.unsealed_until;
-            let records = match event.trouble {
-                Trouble::Away => continue,
-                Trouble::Step(_) if is_shared_step && gain <= TOLERATED_GAIN && !member.is_away => continue,
-                Trouble::Save => {
-                    member.unsealed_until = now + RESEALING;
-                    continue;
-                }
-                Trouble::Restart if is_sealed => Records::Intact,
-                Trouble::Restart | Trouble::Loss | Trouble::Step(_) => Records::Lost,
-            };
-            let is_unrefillable = is_shared_step && gain > TOLERATED_GAIN;
-            let unsealed_until = event.during.end + RESEALING;
-            *member = Member {
-                records,
-                lost_at: event.during.end,
-                since: now,
-                refill_from: now,
-                is_unrefillable,
-                unsealed_until,
-                ..*member
-            };
-            for member in &mut *members {
-                member.is_recorded = false;
-            }
-        }
-        is_shared_step.then(|| now..now + gain)
-    }
-
-    fn gain_at(&self, now: Duration) -> Duration {
-        let is_recent = |event: &&Event| event.during.start <= now && now < event.during.start + self.quarantine;
-        let gain = |event: &Event| if let Trouble::Step(gain) = event.trouble { gain } else { Duration::ZERO };
-        self.events.iter().filter(is_recent).map(gain).sum()
     }
 
     fn recover(&self, now: Duration, members: &mut [Member]) {
@@ -201,9 +162,7 @@ impl Timeline {
             let is_away = self.events.iter().any(|event| event.members.contains(&index) && event.during.contains(&now));
             has_returned |= std::mem::replace(&mut member.is_away, is_away) && !is_away;
         }
-        let has_sources = self.is_majority(members, |member| {
-            member.records == Records::Sound || member.records == Records::Intact && !member.is_unrefillable
-        });
+        let has_sources = self.is_majority(members, |member| member.records == Records::Sound);
         let may_reclaim = !has_sources && self.is_majority(members, |_| true);
         for member in members.iter_mut().filter(|member| member.records != Records::Sound) {
             member.is_unrefillable |= may_reclaim && !member.is_away && now >= member.lost_at + UNTIL_GRACE;

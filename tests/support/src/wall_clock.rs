@@ -1,7 +1,6 @@
 //! A fake wall clock for one program: a server or the proxy.
 //!
-//! Debian's libfaketime intercepts the program's calls to the C library's time functions. Redis hangs under it
-//! ([`Kind::supports_fake_clock`]).
+//! Debian's libfaketime intercepts the program's calls to the C library's time functions. Redis hangs under it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use crate::proxy::ProxyOptions;
-use crate::servers::{Kind, ServerOptions};
+use crate::servers::ServerOptions;
 
 /// A fake wall clock, which a test can shift, for a child process that runs under libfaketime. The process's monotonic
 /// clock is not affected.
@@ -68,13 +67,6 @@ impl ServerOptions {
     pub fn shown(mut self, clock: &WallClock) -> Self {
         self.environment.extend(clock.environment().map(|(name, value)| (name.to_owned(), value)));
         self
-    }
-}
-
-impl Kind {
-    /// Whether servers of this kind run under libfaketime.
-    pub fn supports_fake_clock(self) -> bool {
-        self == Kind::Valkey
     }
 }
 

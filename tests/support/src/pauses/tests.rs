@@ -18,7 +18,7 @@ fn excused_for(events: &[(&[usize], Range<u64>, Trouble)]) -> u64 {
 
 #[test]
 fn a_minority_excuses_nothing() {
-    for trouble in [Trouble::Away, Trouble::Restart, Trouble::Loss, Trouble::Save, Trouble::Step(seconds(100))] {
+    for trouble in [Trouble::Away, Trouble::Loss] {
         assert_eq!(excused_for(&[(&[0], 10..20, trouble)]), 0, "{trouble:?}");
     }
 }
@@ -26,28 +26,13 @@ fn a_minority_excuses_nothing() {
 #[test]
 fn a_majority_excuses_its_absence_and_its_recovery() {
     assert_eq!(excused_for(&[(&[0, 1], 10..20, Trouble::Away)]), 10);
-    assert_eq!(excused_for(&[(&[0, 1, 2], 10..20, Trouble::Restart)]), 16);
     assert_eq!(excused_for(&[(&[0, 1], 10..20, Trouble::Loss)]), 70);
-    assert_eq!(excused_for(&[(&[0], 5..500, Trouble::Away), (&[1], 10..20, Trouble::Restart)]), 16);
-}
-
-#[test]
-fn a_restart_proves_nothing_after_a_loss_or_just_after_a_save() {
-    assert_eq!(excused_for(&[(&[0, 1], 10..10, Trouble::Loss), (&[0, 1], 15..20, Trouble::Restart)]), 70);
-    assert_eq!(excused_for(&[(&[0, 1], 9..9, Trouble::Save), (&[0, 1], 10..20, Trouble::Restart)]), 70);
-    assert_eq!(excused_for(&[(&[0, 1], 5..5, Trouble::Save), (&[0, 1], 10..20, Trouble::Restart)]), 16);
 }
 
 #[test]
 fn an_absence_prolongs_only_an_unrecorded_quarantine() {
     assert_eq!(excused_for(&[(&[0, 1], 10..10, Trouble::Loss), (&[2], 10..30, Trouble::Away)]), 80);
     assert_eq!(excused_for(&[(&[0, 1], 10..10, Trouble::Loss), (&[0, 1, 2], 20..30, Trouble::Away)]), 60);
-}
-
-#[test]
-fn small_steps_excuse_only_their_size() {
-    assert_eq!(excused_for(&[(&[0, 1], 10..10, Trouble::Step(seconds(2)))]), 2);
-    assert_eq!(excused_for(&[(&[0, 1], 10..10, Trouble::Step(seconds(3)))]), 60);
 }
 
 #[test]
