@@ -9,8 +9,8 @@
 //
 // In two more, each client uses one port, in rotation. The replies are JSON arrays:
 //
-//	race CLIENTS COUNT INTERVAL_US OVERLAP PREFIX   the outcome of each race for a free lock
-//	queue CLIENTS MILLISECONDS KEY                  each turn of clients that wait for one lock
+//	race CLIENTS COUNT PREFIX        the outcome of each race for a free lock
+//	queue CLIENTS MILLISECONDS KEY   each turn of clients that wait for one lock
 package main
 
 import (
@@ -99,9 +99,8 @@ func answer(s service, each sites, words []string) (any, error) {
 		return cluster.leaderPort()
 	case len(words) == 1 && words[0] == "lead" && isEtcd:
 		return cluster.moveLeader(each)
-	case len(words) == 6 && words[0] == "race" && min(number(1), number(2), number(3), number(4)) > 0:
-		interval := time.Duration(number(3)) * time.Microsecond
-		return each.measure(number(1), func(l []locker) any { return races(l, number(2), interval, number(4), words[5]) })
+	case len(words) == 4 && words[0] == "race" && min(number(1), number(2)) > 0:
+		return each.measure(number(1), func(l []locker) any { return races(l, number(2), words[3]) })
 	case len(words) == 4 && words[0] == "queue" && min(number(1), number(2)) > 0:
 		return each.measure(number(1), func(l []locker) any { return queue(l, milliseconds(2), words[3]) })
 	}

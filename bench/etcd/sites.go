@@ -45,25 +45,14 @@ type outcome struct {
 	Error     string  `json:"error,omitempty"`
 }
 
-// races starts a race for a fresh key at each interval, unless overlap races are in flight.
-func races(lockers []locker, count int, interval time.Duration, overlap int, prefix string) []outcome {
-	slots := make(chan struct{}, min(count, overlap))
+// races runs count races for fresh keys, one at a time.
+func races(lockers []locker, count int, prefix string) []outcome {
 	// Fill the connection pools, because a client that has to connect first would miss its race.
-	concurrently(cap(slots)*len(lockers), func(i int) {
-		lockers[i%len(lockers)].tryLock(fmt.Sprint(prefix, "warm-up:", i))
-	})
+	concurrently(len(lockers), func(i int) { lockers[i].tryLock(fmt.Sprint(prefix, "warm-up:", i)) })
 	outcomes := make([]outcome, count)
-	var running sync.WaitGroup
-	ticks := time.Tick(interval)
 	for i := range outcomes {
-		<-ticks
-		slots <- struct{}{}
-		running.Go(func() {
-			outcomes[i] = race(lockers, i, fmt.Sprint(prefix, i))
-			<-slots
-		})
+		outcomes[i] = race(lockers, i, fmt.Sprint(prefix, i))
 	}
-	running.Wait()
 	return outcomes
 }
 

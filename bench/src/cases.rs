@@ -9,16 +9,13 @@ use crate::stand::Stand;
 
 pub mod adopted;
 pub mod aims;
-pub mod applications;
 pub mod cluster;
 pub mod contended;
 pub mod costs;
-pub mod counts;
 pub mod crowd;
 pub mod dead;
 pub mod distinct;
 pub mod etcd;
-pub mod fan_in;
 pub mod keeping;
 pub mod memory;
 pub mod overload;

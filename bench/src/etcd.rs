@@ -40,28 +40,25 @@ fn url(port: u16) -> String {
 impl Etcd {
     /// Starts `count` members of the `etcd` on PATH. They may not have elected a leader yet.
     pub async fn start(count: usize, storage: Storage) -> Self {
-        Self::start_behind(&vec![0; count], storage).await
+        Self::start_behind(count, 0, storage).await
     }
 
-    /// Starts three members, with these round trips in milliseconds between members 0 and 1, 0 and 2, and 1 and 2.
-    ///
-    /// A member has one address for all peers, and streams its messages over the connections that they open to it. So the
-    /// round trip between two members is the mean of those to their addresses.
-    pub async fn start_at_sites([ab, ac, bc]: [u64; 3]) -> Self {
-        Self::start_behind(&[ab + ac - bc, ab + bc - ac, ac + bc - ab], Storage::Memory).await
+    /// Starts `count` members, with this round trip between any two.
+    pub async fn start_at_sites(count: usize, round_trip_ms: u64) -> Self {
+        Self::start_behind(count, round_trip_ms, Storage::Memory).await
     }
 
-    async fn start_behind(round_trips_ms: &[u64], storage: Storage) -> Self {
+    async fn start_behind(count: usize, round_trip_ms: u64, storage: Storage) -> Self {
         let data = if storage == Storage::Memory { TempDir::new_in("/dev/shm") } else { TempDir::new() };
         let data = data.expect("a temporary folder can be made");
         let delays = Delays::start();
-        let ports = |&round_trip_ms| {
+        let ports = |_| {
             let peer = free_port();
             Ports { client: free_port(), peer, advertised: delays.route(peer, Duration::from_millis(round_trip_ms)) }
         };
-        let addresses = round_trips_ms.iter().map(ports).collect();
+        let addresses = (0..count).map(ports).collect();
         let mut etcd = Self { members: Vec::new(), addresses, data, _delays: delays };
-        for index in 0..round_trips_ms.len() {
+        for index in 0..count {
             etcd.start_member(index).await;
         }
         etcd

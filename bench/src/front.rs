@@ -1,7 +1,6 @@
 //! The setup of the relay benchmarks: a server, with the proxy and a raw byte copy in front of it.
 
 use std::path::Path;
-use std::time::Duration;
 
 use support::programs::Listening;
 use support::{Kind, Proxy, ProxyOptions, Server, ServerOptions};
@@ -14,13 +13,8 @@ use crate::stand::{Used, as_shipped};
 /// The way by which a benchmark client reaches the upstream Redis server.
 #[derive(Clone, Copy)]
 pub enum Route<'a> {
-    /// The client connects directly to the Redis server.
-    Server,
     /// The client connects through the proxy with its default settings.
     Proxy,
-    /// The client connects through a proxy with the `adopt` setting, which matches every request's keys against
-    /// patterns.
-    Adopting,
     /// The client connects through a proxy that multiplexes its clients over shared connections to the server.
     Sharing,
     /// The client connects through a minimal TCP forwarder that copies bytes without parsing them.
@@ -36,9 +30,6 @@ pub struct Front {
     pub upstream: Server,
     /// A proxy process with the default settings.
     pub proxy: Proxy,
-    /// A proxy whose `adopt` setting has a key pattern that no benchmark key matches, so it checks every request's keys
-    /// and then relays it.
-    pub adopting: Proxy,
     /// A proxy with `upstream_sharing`.
     pub sharing: Proxy,
     /// A minimal TCP forwarder to the Redis server, which copies bytes without parsing them. It is the baseline for the
@@ -52,19 +43,18 @@ impl Front {
     pub fn start(kind: Kind, binary: &Path) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be started");
         let program = release_build("bench", "splice");
-        let (upstream, proxy, adopting, sharing, splice) = runtime.block_on(async {
+        let (upstream, proxy, sharing, splice) = runtime.block_on(async {
             let max_clients = Some(10_000);
             let upstream = Server::start(kind, ServerOptions { max_clients, ..ServerOptions::default() }).await;
             let options =
                 as_shipped(ProxyOptions::new([upstream.address()])).argument("--upstream").argument(upstream.address());
             let options = options.await_ready();
             let proxy = Proxy::start(binary, options.clone()).await;
-            let adopting = Proxy::start(binary, options.clone().set("adopt", "lock:*")).await;
             let sharing = Proxy::start(binary, options.set("upstream_sharing", true)).await;
             let splice = Listening::start(&program, |port| vec![port.to_string(), upstream.address()]).await;
-            (upstream, proxy, adopting, sharing, splice)
+            (upstream, proxy, sharing, splice)
         });
-        Self { upstream, proxy, adopting, sharing, splice, runtime }
+        Self { upstream, proxy, sharing, splice, runtime }
     }
 
     /// Runs a future to completion.
@@ -75,9 +65,7 @@ impl Front {
     /// Returns the CPU time used so far by the Redis server, and by the proxy or forwarder that `route` selects.
     pub fn used(&self, route: Route<'_>) -> Used {
         let between = match route {
-            Route::Server => Duration::ZERO,
             Route::Proxy => self.proxy.footprint().processor,
-            Route::Adopting => self.adopting.footprint().processor,
             Route::Sharing => self.sharing.footprint().processor,
             Route::Splice => self.splice.footprint().processor,
             Route::Other(other) => other.listening.footprint().processor,
@@ -85,12 +73,10 @@ impl Front {
         Used { proxy: between, primaries: self.upstream.footprint().processor }
     }
 
-    /// Returns the address of the proxy, forwarder or server that `route` selects.
+    /// Returns the address of the proxy or forwarder that `route` selects.
     pub fn address(&self, route: Route<'_>) -> String {
         let port = match route {
-            Route::Server => return self.upstream.address(),
             Route::Proxy => return self.proxy.address(),
-            Route::Adopting => return self.adopting.address(),
             Route::Sharing => return self.sharing.address(),
             Route::Splice => self.splice.port(),
             Route::Other(other) => other.listening.port(),

@@ -9,8 +9,8 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use bench::cases::{
-    Contestant, Plan, adopted, aims, applications, cluster, contended, costs, counts, crowd, dead, distinct, etcd,
-    fan_in, keeping, memory, overload, peers, redisson, relay, renewals, routine, sites, trouble,
+    Contestant, Plan, adopted, aims, cluster, contended, costs, crowd, dead, distinct, etcd, keeping, memory, overload,
+    peers, redisson, relay, renewals, routine, sites, trouble,
 };
 use bench::connections::Connections;
 use bench::front::Front;
@@ -36,8 +36,6 @@ struct Arguments {
     /// Numbers of clients that contend for one lock
     #[arg(long, value_delimiter = ',', default_value = "1,4,16,64,256", value_parser = clap::value_parser!(u16).range(1..))]
     waiters: Vec<u16>,
-    #[command(flatten)]
-    sites: sites::Selection,
     /// For `routine`: the number of failures of each kind
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u8).range(1..=18))]
     failures: u8,
@@ -56,7 +54,7 @@ struct Arguments {
     /// The proxy's binary [default: a release build of these sources]
     #[arg(long)]
     proxy: Option<PathBuf>,
-    /// Another build of the proxy, with which `aims`, `adopted`, `contended`, `counts` and `crowd` compare it
+    /// Another build of the proxy, with which `aims`, `adopted` and `contended` compare it
     #[arg(long)]
     former: Option<PathBuf>,
     /// A setting of the proxy, such as `links_per_primary=2`
@@ -74,7 +72,7 @@ struct Arguments {
 enum Case {
     /// Lock and release, each client a key of its own
     Distinct,
-    /// TCP and a Unix socket, against the fastest library, the floor and an earlier build
+    /// TCP and a Unix socket, against the fastest library and an earlier build
     Aims,
     /// One key that all clients wait for
     Contended,
@@ -94,28 +92,20 @@ enum Case {
     Trouble,
     /// More requests than the primaries can serve
     Overload,
-    /// Thousands of clients that lock and release without a pause
-    Saturation,
     /// Redlock libraries, for distinct keys and for one
     Peers,
     /// etcd: distinct keys, one key, and a server that is killed
     Etcd,
-    /// Races and waiters through many proxies at three sites, against etcd
+    /// Races and waiters at three sites, against etcd
     Sites,
-    /// Transfers, readers, permits and standbys that wait for many locks, through twelve proxies
-    Applications,
-    /// Dozens of rivals for each kind of lock at three sites, against one server
+    /// Dozens of rivals for one lock at three sites, against one server
     Crowd,
     /// Locks kept through troubles, with the proxy, etcd and redsync
     Keeping,
     /// Errors, lost and blocked locks while one server at a time fails, against etcd
     Routine,
-    /// Commands and system calls of a lock
-    Counts,
-    /// GET and SET through the proxy and through a raw copy
+    /// GET through the proxy, a raw copy and other proxies
     Relay,
-    /// Ten thousand clients that share connections to the upstream
-    FanIn,
     /// Bytes of idle and of waiting clients
     Memory,
 }
@@ -155,7 +145,7 @@ fn main() -> ExitCode {
     drop(stand);
     let mut has_failed = false;
     for &case in if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases } {
-        let rounds = if matches!(case, Case::Sites | Case::Applications | Case::Keeping | Case::Routine) {
+        let rounds = if matches!(case, Case::Sites | Case::Keeping | Case::Routine) {
             "one run"
         } else {
             &format!("{} rounds", arguments.rounds)
@@ -180,7 +170,7 @@ fn main() -> ExitCode {
 
 fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
     let plan = &arguments.plan(&["64", "1x64"]);
-    let (stand, front) = (|| Stand::start(parts), || Front::start(parts.kind, &parts.proxy));
+    let stand = || Stand::start(parts);
     let waiters: Vec<usize> = arguments.waiters.iter().map(|&waiters| waiters.into()).collect();
     match case {
         Case::Distinct => vec![distinct::measure(&stand(), &arguments.plan(&["1", "16", "64", "1x64", "256", "1000"]))],
@@ -194,17 +184,13 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Dead => vec![dead::measure(parts, plan)],
         Case::Trouble => vec![trouble::measure(parts, plan)],
         Case::Overload => vec![overload::measure(parts, plan)],
-        Case::Saturation => vec![overload::saturate(&stand(), plan)],
         Case::Peers => peers::measure(&stand(), plan),
         Case::Etcd => etcd::measure(parts, plan),
-        Case::Sites => vec![sites::measure(parts, plan, &arguments.sites)],
-        Case::Applications => vec![applications::measure(parts, plan)],
-        Case::Crowd => vec![crowd::measure(parts, plan, arguments.former.as_deref())],
+        Case::Sites => vec![sites::measure(parts, plan)],
+        Case::Crowd => vec![crowd::measure(parts, plan)],
         Case::Keeping => vec![keeping::measure(parts)],
         Case::Routine => vec![routine::measure(parts, arguments.failures.into())],
-        Case::Counts => vec![counts::measure(parts, plan, arguments.former.as_deref())],
-        Case::Relay => relay::measure(&front(), plan),
-        Case::FanIn => [fan_in::measure, fan_in::beside_a_slow_reader].map(|case| case(&front(), plan)).into(),
+        Case::Relay => vec![relay::measure(&Front::start(parts.kind, &parts.proxy), plan)],
         Case::Memory => vec![memory::measure(parts)],
     }
 }

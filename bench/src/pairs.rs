@@ -9,10 +9,6 @@ use crate::wire::{Grant, Reply, command_prefix, put_command};
 pub enum Verb {
     /// The benchmark clients lock with `RLOCK`, without options.
     Plain,
-    /// The benchmark clients lock with `RLOCK … FENCE`.
-    Fence,
-    /// The benchmark clients lock with `RLOCK … SHARED`.
-    Shared,
     /// The benchmark clients lock with `SET … NX` and release with a compare-and-delete script. Their keys begin with
     /// `lock:`, so a proxy with `adopt: lock:*` serves them from the primaries.
     Adopted,
@@ -36,8 +32,6 @@ struct Client {
     lock: Vec<u8>,
     /// The RESP encoding of the command that releases this client's lock, without its last argument, the token.
     release: Vec<u8>,
-    /// The latest fencing token that this client has received, to check that the tokens increase.
-    fence: i64,
 }
 
 /// The step of a client's operation that requests the lock.
@@ -55,32 +49,22 @@ impl Pairs {
         let client = |client| {
             let key = format!("{}:{client}:0", if verb == Verb::Adopted { "lock" } else { "proxy" });
             let (key, ttl) = (key.as_bytes(), ttl.as_bytes());
-            let rlock = |options: &[&'static [u8]]| ([&[b"RLOCK", key, ttl], options].concat(), vec![b"RUNLOCK", key]);
             let (lock, release) = match verb {
-                Verb::Plain => rlock(&[]),
-                Verb::Fence => rlock(&[b"FENCE"]),
-                Verb::Shared => rlock(&[b"SHARED"]),
+                Verb::Plain => (vec![b"RLOCK", key, ttl], vec![b"RUNLOCK", key]),
                 Verb::Adopted | Verb::Relayed => {
                     (vec![b"SET", key, VALUE, b"NX", b"PX", ttl], vec![b"EVAL", COMPARE_AND_DELETE, b"1", key])
                 }
             };
             let mut command = Vec::new();
             put_command(&mut command, &lock);
-            Client { lock: command, release: command_prefix(release.len() + 1, &release), fence: 0 }
+            Client { lock: command, release: command_prefix(release.len() + 1, &release) }
         };
         Self { clients: (0..clients).map(client).collect(), verb, ttl_ms: ttl_ms.into() }
     }
 
-    /// Returns whether the grant has validity left and, if one was requested, an increasing fencing token.
-    fn is_good(&mut self, client: usize, grant: &Grant<'_>) -> bool {
-        let previous = &mut self.clients[client].fence;
-        let is_later = match (self.verb, grant.fence) {
-            (Verb::Fence, Some(fence)) => fence > std::mem::replace(previous, fence),
-            (Verb::Fence, None) => false,
-            (_, fence) => fence.is_none(),
-        };
-        let ending = if self.verb == Verb::Shared { ".shared".len() } else { 0 };
-        is_later && grant.token.len() == 40 + ending && (1..=self.ttl_ms).contains(&grant.validity_ms)
+    /// Returns whether the grant has a token, validity left, and no fencing token.
+    fn is_good(&self, grant: &Grant<'_>) -> bool {
+        grant.fence.is_none() && grant.token.len() == 40 && (1..=self.ttl_ms).contains(&grant.validity_ms)
     }
 }
 
@@ -98,7 +82,7 @@ impl Work for Pairs {
         let token = match (step, self.verb) {
             (RELEASE, _) => None,
             (_, Verb::Adopted | Verb::Relayed) => (reply == Reply::Status(b"OK")).then_some(VALUE),
-            _ => reply.grant().filter(|grant| self.is_good(client, grant)).map(|grant| grant.token),
+            (_, Verb::Plain) => reply.grant().filter(|grant| self.is_good(grant)).map(|grant| grant.token),
         };
         match (step, token) {
             (LOCK, Some(token)) => {

@@ -4,21 +4,17 @@
 //! number of clients; a client whose request took longer than a second sends the next one immediately. Bandwidth to
 //! each primary is limited, equally for the proxy and redsync, so that the primaries are the bottleneck instead of the
 //! shared cores.
-//!
-//! A second measurement, [`saturate`], has no such limit: thousands of clients lock and release without a pause, so
-//! that the queue builds up inside the servers.
 
 use std::time::{Duration, Instant};
 
 use super::Plan;
-use super::primaries;
 use crate::lines::{Lines, RequestTag};
 use crate::load::{Load, Pace, Progress, Work};
 use crate::numbers::grouped;
 use crate::pairs::{LOCK, Pairs, Verb};
 use crate::peers::Peer;
 use crate::results::{Section, markdown};
-use crate::series::{Run, Series, Spread};
+use crate::series::{Run, Series};
 use crate::stand::{Parts, Stand, TTL_MS};
 use crate::wire::Reply;
 
@@ -35,9 +31,6 @@ pub const OFFERED_LOADS: [u16; 5] = [350, 700, 1400, 3500, 7000];
 /// The number of seconds at the start of an overload run that are not counted, because the backlog is still building
 /// up.
 const WARM_UP: usize = 2;
-/// The numbers of clients with which the primaries are saturated. The last is compared with the best of the others.
-const CROWDS: [usize; 3] = [64, 800, 8_000];
-const VERBS: [(&str, Verb); 3] = [("plain", Verb::Plain), ("FENCE", Verb::Fence), ("SHARED", Verb::Shared)];
 
 /// Measures the locks granted per second by the proxy and by the redsync library, at each of the `OFFERED_LOADS`. Each
 /// load is measured for `plan.rounds` seconds.
@@ -50,7 +43,7 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
         let described = |by: &str| Series::new(CASE, by, offered.into());
         eprintln!("{offered} locks a second");
         let mut series = described(PROXY);
-        series.runs = proxy(&stand, offered.into(), Verb::Plain, Pace::Open(offered.into()), seconds);
+        series.runs = proxy(&stand, offered, seconds);
         all.push(series);
         if let Some(peer) = &mut redsync {
             let mut series = described(&peer.name);
@@ -78,38 +71,10 @@ fn table(all: &[Series]) -> String {
     markdown(&["by", "asked for a second", "granted a second", "in the worst and the best second"], rows)
 }
 
-/// Measures the locks granted per second when each number of clients in `CROWDS` locks and releases in a closed loop.
-/// Each is measured for `plan.rounds` seconds.
-pub fn saturate(stand: &Stand, plan: &Plan) -> Section {
-    let mut all = Vec::new();
-    for ((name, verb), clients) in VERBS.into_iter().flat_map(|verb| CROWDS.map(|clients| (verb, clients))) {
-        let mut series = Series::new("saturation", name, clients);
-        eprintln!("{series}");
-        series.runs = proxy(stand, clients, verb, Pace::Closed, WARM_UP + plan.rounds);
-        all.push(series);
-    }
-    let mut section = Section::titled(format!("Clients that saturate {}", primaries(stand)), all);
-    section.text = saturation_table(&section.series);
-    section
-}
-
-fn saturation_table(all: &[Series]) -> String {
-    let rate = |series: &Series| series.spread(|run| run.per_second);
-    let rows = all.iter().map(|series| {
-        let best = all.iter().filter(|other| other.by == series.by).map(|other| rate(other).median).fold(0.0, f64::max);
-        let Spread { median, lowest, highest, .. } = rate(series);
-        let range = format!("{} to {}", grouped(lowest), grouped(highest));
-        let failed = series.runs.iter().map(|run| run.failures).sum::<u64>().to_string();
-        let share = format!("{:.2}", median / best);
-        vec![series.by.clone(), grouped(series.clients as f64), grouped(median), range, share, failed]
-    });
-    let rates = ["granted a second", "in the worst and the best second", "rate/best"];
-    markdown(&[&["lock", "clients"][..], &rates, &["failed releases"]].concat(), rows)
-}
-
 /// Runs clients through the proxy for `seconds`, and returns one result for each second after the warm-up.
-fn proxy(stand: &Stand, clients: usize, verb: Verb, pace: Pace, seconds: usize) -> Vec<Run> {
-    let pairs = Pairs::new(clients, verb, TTL_MS);
+fn proxy(stand: &Stand, offered: u16, seconds: usize) -> Vec<Run> {
+    let (clients, pace) = (offered.into(), Pace::Open(offered.into()));
+    let pairs = Pairs::new(clients, Verb::Plain, TTL_MS);
     let mut workload = OverloadClients { pairs, began: None, granted: vec![0; seconds] };
     let load = Load { pace, warm_up: Duration::ZERO, span: Duration::from_secs(seconds as u64) };
     let (measured, _) = stand.measure(&mut workload, &mut stand.lines(clients), &load);

@@ -103,7 +103,7 @@ enum Deployment {
 impl Deployment {
     async fn start(parts: &Parts, service: &str) -> Self {
         if service == "etcd" {
-            return Self::Etcd(Etcd::start_at_sites([ROUND_TRIP_MS; SITES]).await);
+            return Self::Etcd(Etcd::start_at_sites(SITES, ROUND_TRIP_MS).await);
         }
 
         let upstream = Server::start(parts.kind, ServerOptions::default()).await;

@@ -4,13 +4,13 @@
 //! connect after the disturbance has started.
 
 use std::fmt::Write as _;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use support::{ByteClient, Server, ServerOptions, Value, eventually};
+use support::{Server, ServerOptions, Value, eventually};
 
 use super::Plan;
 use crate::connections::Connections;
@@ -20,7 +20,7 @@ use crate::panics::caught;
 use crate::results::Section;
 use crate::series::Series;
 use crate::stand::{Parts, Stand};
-use crate::wire::{Reply, put_command};
+use crate::wire::put_command;
 
 /// The name of this benchmark case in the results.
 pub const CASE: &str = "trouble";
@@ -33,44 +33,31 @@ const PER_SECOND: u32 = 1_000;
 /// The report's label for the baseline run, in which no client or server misbehaves.
 pub const ALONE: &str = "proxy, no trouble";
 
-/// The number of `RINSPECT` commands that a misbehaving client sends in one pipeline.
-const INSPECTS_PER_BURST: usize = 1_000;
-const BURST_PAUSE: Duration = Duration::from_millis(250);
-
-/// The number of clients that send a command to the upstream server while it is suspended or at its `maxclients`.
+/// The number of clients that send a command to the upstream server while it is suspended.
 const UPSTREAM_CLIENTS: usize = 16;
 
 /// The key of a value so large that a few copies fill every buffer on the way to a client that does not read.
-pub(super) const LONG_VALUE: &[u8] = b"bench:long";
-pub(super) const LONG_BYTES: usize = 100_000;
-
-/// A timeout that only guards against hangs.
-const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+const LONG_VALUE: &[u8] = b"bench:long";
+const LONG_BYTES: usize = 100_000;
 
 /// A way in which another client or the upstream server misbehaves while the benchmark measures lock latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
-    /// A client repeatedly sends a pipeline of 1,000 RINSPECTs for free locks.
-    InspectFlood,
     /// A client sends commands and reads no replies.
     StalledReader,
     /// The upstream accepts commands and never replies.
     SuspendedUpstream,
-    /// The upstream has reached `maxclients`.
-    FullUpstream,
 }
 
 impl Trouble {
     /// All kinds of client or upstream misbehaviour that the benchmark injects.
-    pub const ALL: [Self; 4] = [Self::InspectFlood, Self::StalledReader, Self::SuspendedUpstream, Self::FullUpstream];
+    pub const ALL: [Self; 2] = [Self::StalledReader, Self::SuspendedUpstream];
 
     /// Returns the label of the report's row for this kind of misbehaviour.
     pub const fn by(self) -> &'static str {
         match self {
-            Self::InspectFlood => "proxy, 1,000 RINSPECTs in a pipeline",
             Self::StalledReader => "proxy, a client reads nothing",
             Self::SuspendedUpstream => "proxy, the upstream stands still",
-            Self::FullUpstream => "proxy, the upstream is full",
         }
     }
 }
@@ -104,9 +91,6 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
 struct Setup {
     stand: Stand,
     upstream: Server,
-    /// A direct connection to the upstream server for `CONFIG SET`. It is opened early, so that it works even once the
-    /// server has reached `maxclients`.
-    operator: ByteClient,
 }
 
 /// A misbehaviour of a client or the upstream that the benchmark is currently injecting.
@@ -125,25 +109,19 @@ impl Setup {
         let mut parts = parts.clone();
         parts.settings.push(("upstream".to_owned(), upstream.address()));
         let stand = Stand::start(&parts);
-        let mut operator = stand.wait(upstream.connect());
-        let set = stand.wait(operator.call(&[&b"SET"[..], LONG_VALUE, &vec![b'x'; LONG_BYTES][..]]));
+        let set = stand.wait(upstream.command(&[&b"SET"[..], LONG_VALUE, &vec![b'x'; LONG_BYTES][..]]));
         assert_eq!(set, Value::ok(), "the long value");
-        Self { stand, upstream, operator }
+        Self { stand, upstream }
     }
 
     fn begin(&mut self, trouble: Trouble) -> ActiveTrouble {
         let address = self.stand.proxy.address();
         let neighbour = match trouble {
-            Trouble::InspectFlood => Some(NoisyNeighbour::start(move |stopped| ask_in_pipelines(&address, stopped))),
             Trouble::StalledReader => {
                 Some(NoisyNeighbour::start(move |stopped| send_without_reading(&address, stopped)))
             }
             Trouble::SuspendedUpstream => {
                 self.upstream.pause();
-                None
-            }
-            Trouble::FullUpstream => {
-                self.allow_clients("1");
                 None
             }
         };
@@ -159,9 +137,8 @@ impl Setup {
     /// again.
     fn end(&mut self, active: ActiveTrouble) {
         match active.trouble {
-            Trouble::InspectFlood | Trouble::StalledReader => {}
+            Trouble::StalledReader => {}
             Trouble::SuspendedUpstream => self.upstream.resume(),
-            Trouble::FullUpstream => self.allow_clients("10000"),
         }
         if let Some(neighbour) = active.neighbour {
             neighbour.stop();
@@ -169,11 +146,6 @@ impl Setup {
         let proxy = &self.stand.proxy;
         let is_up = async || proxy.info("upstream").await.as_deref() == Some("up");
         self.stand.wait(eventually(is_up, "the upstream to be back"));
-    }
-
-    fn allow_clients(&mut self, count: &str) {
-        let set = self.stand.wait(self.operator.call(&["CONFIG", "SET", "maxclients", count]));
-        assert_eq!(set, Value::ok(), "maxclients {count}");
     }
 
     /// Connects a client that sends a command to the upstream and does not read the reply.
@@ -187,60 +159,30 @@ impl Setup {
 }
 
 /// A misbehaving client of the proxy, which runs on its own thread until it is stopped.
-pub(super) struct NoisyNeighbour {
+struct NoisyNeighbour {
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
 
 impl NoisyNeighbour {
-    pub(super) fn start(disturb: impl FnOnce(&Receiver<()>) + Send + 'static) -> Self {
+    fn start(disturb: impl FnOnce(&Receiver<()>) + Send + 'static) -> Self {
         let (stop, stopped) = channel();
         Self { stop, thread: std::thread::spawn(move || disturb(&stopped)) }
     }
 
-    pub(super) fn stop(self) {
+    fn stop(self) {
         drop(self.stop);
         self.thread.join().expect("the noisy client does not panic");
     }
 }
 
 /// Returns whether the stop signal arrives within the given time.
-pub(super) fn is_stopped(stopped: &Receiver<()>, within: Duration) -> bool {
+fn is_stopped(stopped: &Receiver<()>, within: Duration) -> bool {
     stopped.recv_timeout(within) != Err(RecvTimeoutError::Timeout)
 }
 
-pub(super) fn connect(address: &str) -> TcpStream {
+fn connect(address: &str) -> TcpStream {
     TcpStream::connect(address).unwrap_or_else(|error| panic!("cannot connect to {address}: {error}"))
-}
-
-/// Sends RINSPECTs for free locks in one write, and checks every reply.
-fn ask_in_pipelines(address: &str, stopped: &Receiver<()>) {
-    let mut pipeline = Vec::new();
-    for number in 0..INSPECTS_PER_BURST {
-        put_command(&mut pipeline, &[b"RINSPECT", format!("nobody's:{number}").as_bytes()]);
-    }
-    let mut client = connect(address);
-    client.set_read_timeout(Some(HANG_TIMEOUT)).expect("socket options can be set");
-    let (mut replies, mut buffer) = (Vec::new(), vec![0; 64 * 1024]);
-    loop {
-        client.write_all(&pipeline).expect("the proxy takes a pipeline");
-        let mut answered = 0;
-        while answered < INSPECTS_PER_BURST {
-            let count = client.read(&mut buffer).expect("RINSPECT is answered");
-            assert!(count > 0, "the proxy has disconnected the noisy client");
-            replies.extend_from_slice(&buffer[..count]);
-            let mut taken = 0;
-            while let Some((reply, length)) = Reply::first_of(&replies[taken..]).expect("a reply") {
-                assert!(matches!(reply, Reply::Array(_)), "RINSPECT is answered {reply:?}");
-                taken += length;
-                answered += 1;
-            }
-            replies.drain(..taken);
-        }
-        if is_stopped(stopped, BURST_PAUSE) {
-            return;
-        }
-    }
 }
 
 /// Acts as a misbehaving client: requests large values and locks from the proxy as fast as the socket accepts them, and

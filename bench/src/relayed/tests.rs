@@ -5,21 +5,20 @@ use support::{Kind, Server, ServerOptions};
 
 use crate::load::{Load, Measured, Pace, run};
 
-fn driven(server: &Server, command: Command) -> Measured {
+fn driven(server: &Server) -> Measured {
     let mut lines = Lines::connect([server.address(), server.address()]);
     let load = Load { pace: Pace::Closed, warm_up: Duration::ZERO, span: Duration::from_millis(50) };
-    run(&mut Relayed::new(6, command), &mut lines, &load)
+    run(&mut Relayed::new(6), &mut lines, &load)
 }
 
 #[tokio::test]
 async fn every_reply_is_validated() {
     let server = Server::start(Kind::any(), ServerOptions::default()).await;
-    let nothing_there = driven(&server, Command::Get);
+    let nothing_there = driven(&server);
     assert_eq!(nothing_there.operations, 0);
     assert_eq!(nothing_there.first_failure.as_deref(), Some("it is answered null"));
-    let set = driven(&server, Command::Set);
-    let get = driven(&server, Command::Get);
-    assert_eq!((set.failures, get.failures), (0, 0));
-    assert_eq!(server.calls("set").await, set.operations);
+    Relayed::store(&server, 6).await;
+    let get = driven(&server);
+    assert_eq!(get.failures, 0);
     assert_eq!(server.calls("get").await, get.operations + nothing_there.failures);
 }

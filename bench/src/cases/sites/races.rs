@@ -1,7 +1,5 @@
 //! The results of races for a free lock.
 
-use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -9,17 +7,7 @@ use serde_json::Value;
 use super::microseconds;
 use crate::numbers::median;
 
-pub(super) const HEADINGS: [&str; 9] = [
-    "sites",
-    "R, ms",
-    "races",
-    "failed",
-    "on a busy machine",
-    "with a dead primary",
-    "winner's reply, ms",
-    "in R",
-    "last reply, in R",
-];
+pub(super) const HEADINGS: [&str; 5] = ["sites", "R, ms", "winner's reply, ms", "in R", "last reply, in R"];
 
 #[derive(Default)]
 pub(super) struct Races {
@@ -43,31 +31,19 @@ impl Races {
         }
         races
     }
-}
 
-/// `counted` has the conditions in the order of the headings, and may lack the last ones.
-pub(super) fn row(title: &str, round_trip: Duration, timed: &Races, counted: &[Races]) -> Vec<String> {
-    let millisecond = Duration::from_millis(1);
-    let middle = |times: &[Duration], unit| match times {
-        [] => String::new(),
-        _ => format!("{:.1}", median(times.iter().map(|time| time.div_duration_f64(unit)))),
-    };
-    let mut row = vec![title.to_owned(), middle(&[round_trip], millisecond), counted[0].last_replies.len().to_string()];
-    row.extend((0..3).map(|index| counted.get(index).map_or_default(|races| races.failures.len().to_string())));
-    row.extend([millisecond, round_trip].map(|unit| middle(&timed.winners, unit)));
-    row.push(middle(&timed.last_replies, round_trip));
-    row
-}
-
-/// Runs `work` beside two spinning threads for each core.
-pub(super) fn on_busy_machine<T>(work: impl FnOnce() -> T) -> T {
-    thread::scope(|scope| {
-        // A panic drops it too.
-        let running = Arc::new(());
-        for _ in 0..2 * thread::available_parallelism().map_or(1, usize::from) {
-            let running = Arc::downgrade(&running);
-            scope.spawn(move || while running.strong_count() > 0 {});
-        }
-        work()
-    })
+    pub(super) fn row(&self, title: &str, round_trip: Duration) -> Vec<String> {
+        let millisecond = Duration::from_millis(1);
+        let middle = |times: &[Duration], unit| match times {
+            [] => String::new(),
+            _ => format!("{:.1}", median(times.iter().map(|time| time.div_duration_f64(unit)))),
+        };
+        vec![
+            title.to_owned(),
+            middle(&[round_trip], millisecond),
+            middle(&self.winners, millisecond),
+            middle(&self.winners, round_trip),
+            middle(&self.last_replies, round_trip),
+        ]
+    }
 }

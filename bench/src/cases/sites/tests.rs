@@ -6,14 +6,14 @@ const ROUND_TRIP: Duration = Duration::from_millis(10);
 
 #[test]
 fn a_race_fails_unless_it_has_one_winner_and_no_error() {
-    let races = [Races::of(&[
+    let races = Races::of(&[
         json!({"winners_us": [25_000], "last_us": 40_000}),
         json!({"winners_us": null, "last_us": 40_000}),
         json!({"winners_us": [1, 2], "last_us": 40_000}),
         json!({"winners_us": [1], "last_us": 40_000, "error": "NOQUORUM"}),
-    ])];
-    assert_eq!(races[0].failures, ["a race had 0 winners", "a race had 2 winners", "NOQUORUM"]);
-    assert_eq!(races::row("a", ROUND_TRIP, &races[0], &races), ["a", "10.0", "4", "3", "", "", "25.0", "2.5", "4.0"]);
+    ]);
+    assert_eq!(races.failures, ["a race had 0 winners", "a race had 2 winners", "NOQUORUM"]);
+    assert_eq!(races.row("a", ROUND_TRIP), ["a", "10.0", "25.0", "2.5", "4.0"]);
 }
 
 #[test]
@@ -22,11 +22,4 @@ fn only_a_much_later_request_overtakes() {
         |(client, asked, granted)| json!({"client": client, "asked_us": asked * 1000, "granted_us": granted * 1000}),
     );
     assert_eq!(Queue::of(&turns).row("a", ROUND_TRIP, 4.0), ["a", "10.0", "2.50", "3", "1", "0 to 1", "300"]);
-}
-
-#[test]
-fn round_trips_form_a_triangle() {
-    assert_eq!(layout("2"), Ok([2; 3]));
-    assert_eq!(layout("10/60/60"), Ok([10, 60, 60]));
-    assert!(["", "1/2", "1/1/3", "x"].into_iter().all(|text| layout(text).is_err()));
 }
