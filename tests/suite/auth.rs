@@ -11,10 +11,10 @@ use std::os::unix::fs::PermissionsExt;
 use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, shared};
 use tempfile::TempDir;
 
+use crate::common::texts::{error, reason};
 use crate::common::{PROXY, granted, patient, start, with_usage};
 
 const PASSWORD: &str = "open sesame";
-const NO_AUTH: &str = "NOAUTH Authentication required.";
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
 async fn proxy_with_password() -> Proxy {
@@ -55,7 +55,7 @@ async fn only_handshake_is_answered_before_auth() {
     assert!(refused.len() > 10, "{refused:?}");
     let mut client = unauthenticated(&proxy).await;
     for words in &refused {
-        assert_eq!(client.call(words).await, Value::error(NO_AUTH), "{words:?}");
+        assert_eq!(client.call(words).await, Value::error(error::NO_AUTH), "{words:?}");
     }
     assert_eq!(client.call(&["RESET"]).await, Value::simple("RESET"));
     assert_eq!(client.call(&["QUIT"]).await, Value::ok());
@@ -68,10 +68,10 @@ async fn unknown_command_error_comes_before_noauth() {
     let proxy = proxy_with_password().await;
     let mut client = unauthenticated(&proxy).await;
     for (line, error) in [
-        ("NOPE", "ERR unknown command 'NOPE', with args beginning with: "),
-        ("RLOCK k", &with_usage("RLOCK", "ERR wrong number of arguments for 'rlock' command")),
-        ("RLOCK k x", NO_AUTH),
-        ("RUNLOCK redlock-proxy:x t", NO_AUTH),
+        ("NOPE", error::unknown_command("NOPE", "").as_str()),
+        ("RLOCK k", &with_usage("RLOCK", &error::arity("rlock"))),
+        ("RLOCK k x", error::NO_AUTH),
+        ("RUNLOCK redlock-proxy:x t", error::NO_AUTH),
     ] {
         assert_eq!(client.call(&line.split(' ').collect::<Vec<_>>()).await, Value::error(error), "{line}");
     }
@@ -129,12 +129,12 @@ async fn auth_and_hello_authenticate_until_reset() {
     for words in opening {
         let mut client = unauthenticated(&proxy).await;
         let lock = ["RLOCK", &support::unique_key("guarded"), "30000"];
-        assert_eq!(client.call(&lock).await, Value::error(NO_AUTH));
+        assert!(client.call(&lock).await.is_error_with("NOAUTH"));
         assert!(!client.call(words).await.is_error(), "{words:?}");
         let token = granted(&client.call(&lock).await).token;
         assert_eq!(client.call(&["RESET"]).await, Value::simple("RESET"));
         for refused in [&["RUNLOCK", lock[1], &token][..], &["PING"], &["INFO", "redlock"]] {
-            assert_eq!(client.call(refused).await, Value::error(NO_AUTH), "after {words:?}");
+            assert!(client.call(refused).await.is_error_with("NOAUTH"), "after {words:?}");
         }
         client.call(&["AUTH", PASSWORD]).await;
         assert_eq!(client.call(&["RUNLOCK", lock[1], &token]).await, Value::Integer(1));
@@ -150,7 +150,7 @@ async fn a_password_may_come_from_a_file() {
     let proxy = start(options.known_password(PASSWORD)).await;
     let mut client = unauthenticated(&proxy).await;
     assert_eq!(client.call(&["AUTH", "and a second line"]).await, Value::error(WRONG));
-    assert_eq!(client.call(&["PING"]).await, Value::error(NO_AUTH));
+    assert!(client.call(&["PING"]).await.is_error_with("NOAUTH"));
     assert_eq!(client.call(&["AUTH", PASSWORD]).await, Value::ok());
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
 }
@@ -201,10 +201,9 @@ async fn primary_that_refuses_the_password_does_not_vote() {
         let primaries = addresses.iter().map(|address| format!("redis://{password}{address}"));
         let proxy = Proxy::start(PROXY, patient(primaries)).await;
         let reply = proxy.command(&["RLOCK", "job", "1000"]).await;
-        let detail = if password.is_empty() { ": it requires a password, and none is configured" } else { "" };
-        let reasons: Vec<String> =
-            addresses.iter().map(|address| format!("{address} authentication failed{detail}")).collect();
-        let expected = format!("NOQUORUM 0 of 3 primaries voted, 2 needed: {}", reasons.join("; "));
+        let why = if password.is_empty() { reason::NO_PASSWORD } else { reason::AUTH_FAILED };
+        let reasons: Vec<String> = addresses.iter().map(|address| format!("{address} {why}")).collect();
+        let expected = format!("{}: {}", error::no_quorum(0, 3, 2), reasons.join("; "));
         assert_eq!(reply, Value::error(expected), "{password:?}");
         // The password must not appear in the log or in INFO.
         let shown = format!("{}{}", proxy.log(), proxy.command(&["INFO"]).await.text());

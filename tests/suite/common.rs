@@ -5,6 +5,7 @@
 //! * `locks`: taking locks and parsing the replies.
 //! * `records`: reading and writing lock records directly on the primaries.
 //! * `sessions`: locks that are bound to a connection.
+//! * `texts`: the errors, reasons, log lines and messages that several tests look for.
 //! * `scripted`: mock primaries, for replies that a real server cannot be made to send.
 //! * `bystander`: a background client that must keep being served.
 //! * `descriptors`: file descriptor limits.
@@ -28,14 +29,13 @@ mod records;
 mod rigs;
 mod scripted;
 mod sessions;
+pub(crate) mod texts;
 
 pub(crate) use browser::Browser;
 pub(crate) use bystander::Bystander;
 pub(crate) use descriptors::{need_descriptors, with_descriptors};
 pub(crate) use http::{Page, admin_address, get, get_until, request};
-pub(crate) use locks::{
-    LONGEST_TTL, Lock, RAISE_MAX_TTL, drift, granted, reasons, take, take_with_retries, with_usage,
-};
+pub(crate) use locks::{LONGEST_TTL, Lock, drift, granted, reasons, take, take_with_retries, with_usage};
 pub(crate) use proxies::{
     HEAVY, PATIENT_MS, PATIENT_TIMEOUTS, PROMPT, PROXY, draining, ended, former, patient, primary_field, resp3,
     settled, start, timed, voters,

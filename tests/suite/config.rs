@@ -7,6 +7,8 @@ use std::process::{Command, Output};
 use redlock_proxy::config::{Config, KEYS, Kind, Sources};
 use tempfile::TempDir;
 
+use crate::common::texts::printed;
+
 fn repository(path: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path).display().to_string()
 }
@@ -193,13 +195,13 @@ fn invalid_config_exits_with_78_and_lists_every_error() {
         let errors: Vec<&str> = text(&output.stderr).lines().collect();
         let expected = [
             format!("{file}:1: attempts: 0 is out of range; expected: attempts, 1 to 100"),
-            format!("{file}:4: primaries[1]: the address has no port; write `host:port`, as in `127.0.0.1:6379`"),
+            format!("{file}:4: primaries[1]: {}; write `host:port`, as in `127.0.0.1:6379`", printed::NO_PORT),
             format!("{file}:6: limits.key_byte: is not a key; did you mean `limits.key_bytes`?"),
             "REDLOCK_PROXY_NONE_SUCH: is not a key's variable; `redlock-proxy check --primary localhost:6379` lists all keys"
                 .to_owned(),
             "REDLOCK_PROXY_QUORUM: quorum: `two` is not an integer; expected: primaries, the majority to all"
                 .to_owned(),
-            "--listen: listen[0]: the address has no port; write `host:port`, as in `127.0.0.1:6379`".to_owned(),
+            format!("--listen: listen[0]: {}; write `host:port`, as in `127.0.0.1:6379`", printed::NO_PORT),
         ];
         assert_eq!(errors[..6], expected);
         assert!(errors[6].starts_with("--log-level: log.level: `inof` is not a filter; expected: "), "{}", errors[6]);

@@ -8,6 +8,7 @@ use support::{
     run_program, unique_key,
 };
 
+use crate::common::texts::reason;
 use crate::common::{LONGEST_TTL, PROXY, admin_address, get, granted, patient, reasons, start};
 
 fn with_password(password: &str) -> ServerOptions {
@@ -65,7 +66,7 @@ async fn a_newline_in_a_secret_is_warned_of_at_start_and_in_check() {
     assert!(check.status.success() && String::from_utf8_lossy(&check.stderr).contains(warning), "{check:?}");
     let proxy = Proxy::start(PROXY, ProxyOptions::default().environment(name, url).password("own")).await;
     proxy.wait_for_log(warning).await;
-    proxy.wait_for_log("authentication failed").await;
+    proxy.wait_for_log(reason::AUTH_FAILED).await;
 }
 
 #[tokio::test]
@@ -77,8 +78,8 @@ async fn missing_wrong_and_needless_passwords_are_told_apart() {
         let options = patient([guarded[0].address(), with(&guarded[1]), with(&open)]).set("admin.listen", 0);
         let proxy = Proxy::start(PROXY, options).await;
         let (_, reasons) = reasons(&proxy.command(&["RLOCK", "job", LONGEST_TTL]).await);
-        assert_eq!(reasons[0].1, "authentication failed: it requires a password, and none is configured");
-        assert_eq!(reasons[1].1, "authentication failed");
+        assert_eq!(reasons[0].1, reason::NO_PASSWORD);
+        assert_eq!(reasons[1].1, reason::AUTH_FAILED);
         // Dragonfly accepts any password if it has none.
         if kind != Kind::Dragonfly {
             assert_eq!(reasons[2].1, "authentication failed: it has no password, but one is configured");

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use support::scripted::Recorded;
 use support::{ByteClient, Kind, ScriptedNode, Value};
 
-use crate::common::{RAISE_MAX_TTL, Rig, patient, start, with_usage};
+use crate::common::texts::error;
+use crate::common::{Rig, patient, start, with_usage};
 
 /// A request and its expected error, without the leading `-` and the CRLF.
 type Row = (Vec<String>, String);
@@ -14,12 +15,8 @@ fn row(line: &str, error: &str) -> Row {
     (line.split(' ').map(str::to_owned).collect(), error.to_owned())
 }
 
-const INTEGER: &str = "ERR value is not an integer or out of range";
-const SYNTAX: &str = "ERR syntax error";
 const OWNER: &str = "ERR invalid owner: 1 to 200 bytes";
 const TOKEN: &str = "ERR invalid token: 1 to 256 bytes";
-const TOO_LONG: &str = "ERR key is too long: at most 4096 bytes";
-const RESERVED: &str = "ERR names beginning with 'redlock-proxy:' are reserved";
 
 fn arity() -> Vec<Row> {
     let counts = [
@@ -28,20 +25,19 @@ fn arity() -> Vec<Row> {
         ("rextend", &["REXTEND", "REXTEND k t", "rExtend k t 1000 x"]),
     ];
     let rows = counts.into_iter().flat_map(|(name, lines)| lines.iter().map(move |line| (name, line)));
-    rows.map(|(name, line)| row(line, &format!("ERR wrong number of arguments for '{name}' command"))).collect()
+    rows.map(|(name, line)| row(line, &error::arity(name))).collect()
 }
 
 fn times() -> Vec<Row> {
     let mut rows = Vec::new();
     for number in ["x", "", "+5000", " 5000", "5000 ", "05000", "5000.0", "0x10", "9223372036854775808", "5e3"] {
-        rows.push((vec!["RLOCK".into(), "k".into(), number.into()], INTEGER.into()));
-        rows.push((vec!["REXTEND".into(), "k".into(), "t".into(), number.into()], INTEGER.into()));
+        rows.push((vec!["RLOCK".into(), "k".into(), number.into()], error::NOT_AN_INTEGER.into()));
+        rows.push((vec!["REXTEND".into(), "k".into(), "t".into(), number.into()], error::NOT_AN_INTEGER.into()));
     }
     for number in ["3", "1", "0", "-1", "-9223372036854775808", "60001", "9223372036854775807"] {
         for (name, line) in [("rlock", format!("RLOCK k {number}")), ("rextend", format!("REXTEND k t {number}"))] {
-            let advice = if number.starts_with(['6', '9']) { &format!("{RAISE_MAX_TTL} [MAXTTL 60000]") } else { "" };
-            let error = format!("ERR invalid expire time in '{name}' command: 4 to 60000 milliseconds{advice}");
-            rows.push(row(&line, &error));
+            let refusal = if number.starts_with(['6', '9']) { error::above_max_ttl } else { error::invalid_ttl };
+            rows.push(row(&line, &refusal(name, 4, 60_000)));
         }
     }
     rows
@@ -50,19 +46,19 @@ fn times() -> Vec<Row> {
 fn names() -> Vec<Row> {
     let (long_key, long_owner, long_token) = ("k".repeat(4097), "o".repeat(201), "t".repeat(257));
     let mut rows = vec![
-        row("RLOCK k 1000 NOPE", SYNTAX),
+        row("RLOCK k 1000 NOPE", error::SYNTAX),
         row("RLOCK k 1000 WAIT 5s", "ERR timeout is not an integer or out of range"),
-        row("RLOCK k 1000 OWNER", SYNTAX),
-        row("RLOCK k 1000 OWNER a OWNER b", SYNTAX),
-        row("RLOCK k 1000 OWNER a owner", SYNTAX),
-        row("RLOCK k 1000 OWNER a b", SYNTAX),
+        row("RLOCK k 1000 OWNER", error::SYNTAX),
+        row("RLOCK k 1000 OWNER a OWNER b", error::SYNTAX),
+        row("RLOCK k 1000 OWNER a owner", error::SYNTAX),
+        row("RLOCK k 1000 OWNER a b", error::SYNTAX),
         row(&format!("RLOCK k 1000 OWNER {long_owner}"), OWNER),
         row("RLOCK k 1000 OWNER ", OWNER),
     ];
     for (name, suffix) in [("RLOCK", "1000"), ("RUNLOCK", "t"), ("REXTEND", "t 1000")] {
-        rows.push(row(&format!("{name} {long_key} {suffix}"), TOO_LONG));
-        rows.push(row(&format!("{name} redlock-proxy:x {suffix}"), RESERVED));
-        rows.push(row(&format!("{name} redlock-proxy: {suffix}"), RESERVED));
+        rows.push(row(&format!("{name} {long_key} {suffix}"), &error::key_too_long(4096)));
+        rows.push(row(&format!("{name} redlock-proxy:x {suffix}"), error::RESERVED));
+        rows.push(row(&format!("{name} redlock-proxy: {suffix}"), error::RESERVED));
     }
     for (name, suffix) in [("RUNLOCK k", ""), ("REXTEND k", " 1000")] {
         rows.push(row(&format!("{name} {suffix}"), TOKEN));
@@ -70,9 +66,9 @@ fn names() -> Vec<Row> {
     }
     // Arguments are checked from left to right, and the first error is reported.
     rows.extend([
-        row(&format!("RLOCK {long_key} x NOPE"), TOO_LONG),
-        row("RLOCK redlock-proxy:x x NOPE", RESERVED),
-        row("RLOCK k x NOPE", INTEGER),
+        row(&format!("RLOCK {long_key} x NOPE"), &error::key_too_long(4096)),
+        row("RLOCK redlock-proxy:x x NOPE", error::RESERVED),
+        row("RLOCK k x NOPE", error::NOT_AN_INTEGER),
         row("RLOCK k 1000 OWNER  NOPE", OWNER),
         row(&format!("REXTEND k {long_token} x"), TOKEN),
     ]);
@@ -83,9 +79,9 @@ fn others() -> Vec<Row> {
     let no_password = "ERR AUTH <password> called without any password configured for the default user. \
                        Are you sure your configuration is correct?";
     let mut rows = vec![
-        row("FOO a b", "ERR unknown command 'FOO', with args beginning with: 'a' 'b' "),
-        row("foo", "ERR unknown command 'foo', with args beginning with: "),
-        row("GET k", "ERR unknown command 'GET', with args beginning with: 'k' "),
+        row("FOO a b", &error::unknown_command("FOO", "'a' 'b' ")),
+        row("foo", &error::unknown_command("foo", "")),
+        row("GET k", &error::unknown_command("GET", "'k' ")),
         row("CLIENT NOPE", "ERR unknown subcommand 'NOPE'. Try CLIENT HELP."),
         row("client maint_notifications on", "ERR unknown subcommand 'maint_notifications'. Try CLIENT HELP."),
         row("COMMAND NOPE x", "ERR unknown subcommand 'NOPE'. Try COMMAND HELP."),
@@ -98,11 +94,11 @@ fn others() -> Vec<Row> {
     ];
     // The error shows at most 128 bytes of the name, and 128 bytes of all arguments together.
     let name = "n".repeat(200);
-    let shown = format!("ERR unknown command '{}', with args beginning with: 'a' ", "n".repeat(128));
+    let shown = error::unknown_command(&"n".repeat(128), "'a' ");
     rows.push(row(&format!("{name} a"), &shown));
     rows.push((
         vec!["a\r\n-ERR forged\r\n".into(), "b\nc\0d".into()],
-        "ERR unknown command 'a  -ERR forged  ', with args beginning with: 'b c' ".into(),
+        error::unknown_command("a  -ERR forged  ", "'b c' "),
     ));
     rows
 }
@@ -156,21 +152,21 @@ async fn framing_errors_match_redis_and_close_the_connection() {
     let proxy = &Rig::shared(Kind::any(), 3).await.proxy;
     let long = "x".repeat(70_000);
     let cases: Vec<(Vec<u8>, &str)> = vec![
-        (b"*x\r\n".to_vec(), "invalid multibulk length"),
-        (b"*2147483648\r\n".to_vec(), "invalid multibulk length"),
-        (b"*99999999999999999999\r\n".to_vec(), "invalid multibulk length"),
-        (b"*1025\r\n".to_vec(), "invalid multibulk length"),
-        (b"*1\r\n$x\r\n".to_vec(), "invalid bulk length"),
-        (b"*1\r\n$-1\r\n".to_vec(), "invalid bulk length"),
-        (b"*1\r\n$536870913\r\n".to_vec(), "invalid bulk length"),
-        (b"*1\r\n$1048577\r\n".to_vec(), "invalid bulk length"),
-        (b"*1\r\n:1\r\n".to_vec(), "expected '$', got ':'"),
-        (b"*1\r\n*1\r\n$4\r\nPING\r\n".to_vec(), "expected '$', got '*'"),
-        (format!("*{long}").into_bytes(), "too big mbulk count string"),
-        (format!("*1\r\n${long}").into_bytes(), "too big bulk count string"),
-        (long.clone().into_bytes(), "too big inline request"),
-        (b"PING \"x\r\n".to_vec(), "unbalanced quotes in request"),
-        (b"PING 'x'y\r\n".to_vec(), "unbalanced quotes in request"),
+        (b"*x\r\n".to_vec(), error::MULTIBULK_LENGTH),
+        (b"*2147483648\r\n".to_vec(), error::MULTIBULK_LENGTH),
+        (b"*99999999999999999999\r\n".to_vec(), error::MULTIBULK_LENGTH),
+        (b"*1025\r\n".to_vec(), error::MULTIBULK_LENGTH),
+        (b"*1\r\n$x\r\n".to_vec(), error::BULK_LENGTH),
+        (b"*1\r\n$-1\r\n".to_vec(), error::BULK_LENGTH),
+        (b"*1\r\n$536870913\r\n".to_vec(), error::BULK_LENGTH),
+        (b"*1\r\n$1048577\r\n".to_vec(), error::BULK_LENGTH),
+        (b"*1\r\n:1\r\n".to_vec(), "ERR Protocol error: expected '$', got ':'"),
+        (b"*1\r\n*1\r\n$4\r\nPING\r\n".to_vec(), error::NESTED_ARRAY),
+        (format!("*{long}").into_bytes(), error::LONG_MULTIBULK_COUNT),
+        (format!("*1\r\n${long}").into_bytes(), error::LONG_BULK_COUNT),
+        (long.clone().into_bytes(), error::LONG_INLINE),
+        (b"PING \"x\r\n".to_vec(), "ERR Protocol error: unbalanced quotes in request"),
+        (b"PING 'x'y\r\n".to_vec(), "ERR Protocol error: unbalanced quotes in request"),
     ];
     for (bytes, error) in cases {
         let mut client = proxy.connect().await;
@@ -179,7 +175,7 @@ async fn framing_errors_match_redis_and_close_the_connection() {
         client.expect_bytes("+PONG\r\n").await;
         client.send_raw(&bytes).await;
         let _ = client.try_send_raw(b"\r\nPING\r\n").await;
-        client.expect_bytes(format!("-ERR Protocol error: {error}\r\n")).await;
+        client.expect_bytes(format!("-{error}\r\n")).await;
         client.expect_eof().await;
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use support::{Fault, Kind, Value, eventually, unique_key};
 
+use crate::common::texts::{error, reason};
 use crate::common::{LONGEST_TTL, Rig, every_primary_holds, granted, primary_field, reasons, take_with_retries, timed};
 
 /// A failure mode of a primary.
@@ -65,11 +66,9 @@ impl Failure {
     /// Returns whether a NOQUORUM error may give `reason` for a primary that fails in this way, including before the
     /// proxy has detected the failure.
     fn explains(self, reason: &str) -> bool {
-        let timed_out = reason.starts_with("timed out after ") && reason.ends_with(" ms");
+        let timed_out = reason.starts_with(reason::TIMED_OUT) && reason.ends_with(" ms");
         match self {
-            Self::Killed | Self::Refusing => {
-                ["connection refused", "connection lost", "not connected"].contains(&reason)
-            }
+            Self::Killed | Self::Refusing => [reason::REFUSED, "connection lost", "not connected"].contains(&reason),
             Self::Stopped | Self::BlackHoled => timed_out,
         }
     }
@@ -78,7 +77,7 @@ impl Failure {
     /// failure.
     fn is_explained_by(self, reason: &str) -> bool {
         match self {
-            Self::Killed | Self::Refusing => reason == "connection refused",
+            Self::Killed | Self::Refusing => reason == reason::REFUSED,
             Self::Stopped | Self::BlackHoled => self.explains(reason),
         }
     }
@@ -184,7 +183,7 @@ async fn majority_down(failure: Failure) {
                 assert!(took < Duration::from_secs(10), "{case} took {took:?}, with a timeout of 1 s");
                 let (summary, reasons) = reasons(&reply);
                 let (answered, needed) = (primaries - victims, primaries / 2 + 1);
-                let expected = format!("NOQUORUM {answered} of {primaries} primaries voted, {needed} needed");
+                let expected = error::no_quorum(answered, primaries, needed);
                 assert_eq!(summary, expected, "{case}: {reply:?}");
                 let named: Vec<_> = reasons.iter().map(|(address, _)| address.clone()).collect();
                 assert_eq!(named, (0..victims).map(|victim| rig.address(victim)).collect::<Vec<_>>(), "{case}");

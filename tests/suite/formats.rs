@@ -7,6 +7,7 @@ mod dump;
 use support::{Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually};
 
 use self::dump::{Holder, Scene};
+use crate::common::texts::reason;
 use crate::common::{PROXY, granted, patient, settled, start, voters};
 use crate::eviction::{overflow, start_caches};
 
@@ -154,7 +155,7 @@ async fn a_veto_still_forbids_refills() {
         let mut set = Opened::new(scene).await;
         let proxy = set.proxy().await;
         set.fleet[0].flushall().await;
-        let is_vetoed = async || format!("{:?}", call(&proxy, "RPRIMARIES").await).contains("off for the whole set");
+        let is_vetoed = async || format!("{:?}", call(&proxy, "RPRIMARIES").await).contains(reason::REFILL_VETOED);
         eventually(is_vetoed, "the veto to be reported").await;
         assert_locks_go_on(&proxy, &set.scene).await;
     }
@@ -287,7 +288,8 @@ async fn a_max_ttl_that_is_being_lowered_limits_ttls() {
     for scene in Scene::all("lowering") {
         let set = Opened::new(scene).await;
         let proxy = set.proxy().await;
-        assert!(proxy.command(&["RLOCK", "another", "3600001"]).await.is_error_with("ERR invalid expire time"));
+        let refused = proxy.command(&["RLOCK", "another", "3600001"]).await;
+        assert!(refused.is_error() && refused.text().ends_with("[MAXTTL 3600000]"), "{refused:?}");
         assert_locks_go_on(&proxy, &set.scene).await;
         assert_eq!(proxy.counter("quarantines").await, 0);
     }

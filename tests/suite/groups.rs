@@ -189,6 +189,7 @@ async fn key_denied_by_acl_does_not_fail_the_rest_of_its_group() {
     }
 }
 
+/// The scripts for a group and for readers have their own rule against shortening, apart from that of `extend.lua`.
 #[tokio::test]
 async fn extensions_share_a_call_and_shorten_nothing() {
     for (kind, options) in Kind::all().iter().flat_map(|kind| [(kind, OPTIONS[0]), (kind, OPTIONS[2])]) {

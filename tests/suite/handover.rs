@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use support::{ByteClient, Kind, Proxy, ProxyOptions, Value, free_port, shared};
 
+use crate::common::texts::logged;
 use crate::common::{PROXY, ended, patient};
 
 async fn options() -> ProxyOptions {
@@ -50,7 +51,7 @@ async fn a_long_drain_does_not_delay_the_port_handover() {
     let mut holder = proxy.connect().await;
     let lock = crate::common::granted(&holder.call(&["RLOCK", &key, "60000", "SESSION"]).await);
     proxy.terminate();
-    proxy.wait_for_log("shutting down").await;
+    proxy.wait_for_log(logged::SHUTTING_DOWN).await;
 
     // Even without `reuse_port`, the old proxy frees the port immediately.
     let next = Proxy::start_at(PROXY, proxy.port(), options.await_ready()).await;

@@ -6,6 +6,7 @@ use support::{
 };
 use tokio::net::TcpStream;
 
+use crate::common::texts::reason;
 use crate::common::{LONGEST_TTL, PROXY, admin_address, get, get_until, granted, patient, start};
 
 async fn options(upstream: &str) -> ProxyOptions {
@@ -110,9 +111,9 @@ async fn servers_that_answer_are_not_called_down() {
     let options = patient([wrong.clone(), replica.address(), "127.0.0.1:1".to_owned()]).password("secret");
     let proxy = Proxy::start(PROXY, options.set("upstream", wrong).set("admin.listen", 0)).await;
     let expected = [
-        format!("{} cannot vote (authentication failed)", guarded.address()),
+        format!("{} cannot vote ({})", guarded.address(), reason::AUTH_FAILED),
         format!("{} cannot vote (a replica)", replica.address()),
-        "127.0.0.1:1 is down (connection refused)".to_owned(),
+        format!("127.0.0.1:1 is down ({})", reason::REFUSED),
     ];
     get_until(&admin_address(&proxy).await, "/ready", |page| expected.iter().all(|text| page.body.contains(text)))
         .await;

@@ -10,6 +10,7 @@ use std::time::SystemTime;
 use serde_json::{Value as Json, json};
 use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, run_program};
 
+use crate::common::texts::logged;
 use crate::common::{LONGEST_TTL, PROXY, SESSION_TTL, counted, granted, patient, start};
 
 fn logging(fleet: &Fleet) -> ProxyOptions {
@@ -155,7 +156,7 @@ async fn a_reload_switches_it_and_names_stay_text() {
     granted(&proxy.command(&["RLOCK", "before", LONGEST_TTL]).await);
     fs::write(&file, "log: {history: ['*']}").expect("it is ours");
     proxy.hang_up();
-    proxy.wait_for_log("configuration reloaded").await;
+    proxy.wait_for_log(logged::RELOADED).await;
     granted(&proxy.command(&["RLOCK", "a\nforged\x1b[2J", LONGEST_TTL, "OWNER", "b\nforged\" hold=x"]).await);
     let line = proxy.wait_for_log("lock history").await;
     assert!(line.contains(r#"key="a\nforged\u{1b}[2J""#) && line.contains(r#"owner="b\nforged\" hold=x""#), "{line}");

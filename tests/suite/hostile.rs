@@ -8,6 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::common::texts::error;
 use crate::common::{Random, granted, patient, start, with_usage};
 
 /// How much the proxy's memory may grow under hostile input. It is far less than the sizes that the test clients
@@ -111,12 +112,12 @@ async fn announced_lengths_take_no_memory() {
 async fn nesting_and_endless_lines_are_refused_at_once() {
     let mut target = Target::start().await;
     let cases: [(Vec<u8>, &str); 6] = [
-        ("*1\r\n".repeat(10_000).into_bytes(), "ERR Protocol error: expected '$', got '*'"),
-        (vec![b'*'; 100_000], "ERR Protocol error: too big mbulk count string"),
-        (vec![0; 1_000_000], "ERR Protocol error: too big inline request"),
-        (vec![b'"'; 100_000], "ERR Protocol error: too big inline request"),
-        ([&b"*1\r\n$"[..], &vec![b'9'; 1_000_000]].concat(), "ERR Protocol error: too big bulk count string"),
-        (b"*1\r\n$-2147483648\r\n".to_vec(), "ERR Protocol error: invalid bulk length"),
+        ("*1\r\n".repeat(10_000).into_bytes(), error::NESTED_ARRAY),
+        (vec![b'*'; 100_000], error::LONG_MULTIBULK_COUNT),
+        (vec![0; 1_000_000], error::LONG_INLINE),
+        (vec![b'"'; 100_000], error::LONG_INLINE),
+        ([&b"*1\r\n$"[..], &vec![b'9'; 1_000_000]].concat(), error::LONG_BULK_COUNT),
+        (b"*1\r\n$-2147483648\r\n".to_vec(), error::BULK_LENGTH),
     ];
     for (bytes, error) in cases {
         let answers = target.answers_to(&bytes).await;
@@ -131,9 +132,9 @@ async fn nesting_and_endless_lines_are_refused_at_once() {
 async fn nul_bytes_are_ordinary_bytes() {
     let mut target = Target::start().await;
     let nuls = target.answers_to(b"\0\0\0\r\nPING\r\n").await;
-    assert_eq!(nuls, [Value::error("ERR unknown command '', with args beginning with: "), Value::simple("PONG")]);
+    assert_eq!(nuls, [Value::error(error::unknown_command("", "")), Value::simple("PONG")]);
     let split = target.answers_to(b"*2\r\n$4\r\nP\0NG\r\n$3\r\na\0b\r\n").await;
-    assert_eq!(split, [Value::error("ERR unknown command 'P', with args beginning with: 'a' ")]);
+    assert_eq!(split, [Value::error(error::unknown_command("P", "'a' "))]);
     assert_eq!(target.answers_to(b"*2\r\n$4\r\nECHO\r\n$3\r\na\0b\r\n").await, [Value::bulk("a\0b")]);
     target.assert_healthy().await;
 }
@@ -149,10 +150,7 @@ fn script() -> (Vec<u8>, Vec<Value>) {
         (b"PING inline\r\n".to_vec(), Value::bulk("inline")),
         (b"\r\n*0\r\n".to_vec(), Value::Null),
         (encode_command(&["RUNLOCK", &key, "nobody's"]), Value::Integer(0)),
-        (
-            encode_command(&["RLOCK", &key, "x"]),
-            Value::error(with_usage("RLOCK", "ERR value is not an integer or out of range")),
-        ),
+        (encode_command(&["RLOCK", &key, "x"]), Value::error(with_usage("RLOCK", error::NOT_AN_INTEGER))),
         (encode_command(&["ECHO", &long]), Value::bulk(&long)),
         (encode_command(&["REXTEND", &key, "t", "1000"]), Value::NullBulk),
         (b"echo \"\\x00\\n'\" \n".to_vec(), Value::bulk("\0\n'")),

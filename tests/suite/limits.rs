@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
+use crate::common::texts::error;
 use crate::common::{Lock, PROXY, granted, patient, start, with_descriptors};
 
 /// How many bytes a flooding test client tries to send: more than the kernel's socket buffers can hold.
@@ -43,7 +44,7 @@ async fn in_front_of_nodes(settings: &[(&str, &str)]) -> ([ScriptedNode; 3], Pro
 async fn is_refused(proxy: &Proxy, command: &[&str], error: &str) {
     let mut client = ByteClient::connect(proxy.address()).await;
     let _ = client.try_send_raw(encode_command(command)).await;
-    client.expect_bytes(format!("-ERR Protocol error: {error}\r\n")).await;
+    client.expect_bytes(format!("-{error}\r\n")).await;
     client.expect_closed().await;
 }
 
@@ -53,8 +54,8 @@ async fn request_bytes_bound_all_arguments_of_a_request_together() {
     let mut client = proxy.connect().await;
     let fits = "x".repeat(16_384 - 4);
     assert_eq!(client.call(&["ECHO", &fits]).await, Value::bulk(&fits));
-    is_refused(&proxy, &["ECHO", &"x".repeat(16_384 - 3)], "invalid bulk length").await;
-    is_refused(&proxy, &["PING", &"x".repeat(8_192), &"x".repeat(8_189)], "invalid bulk length").await;
+    is_refused(&proxy, &["ECHO", &"x".repeat(16_384 - 3)], error::BULK_LENGTH).await;
+    is_refused(&proxy, &["PING", &"x".repeat(8_192), &"x".repeat(8_189)], error::BULK_LENGTH).await;
     let shown = client.call(&["CONFIG", "GET", "proto-max-bulk-len"]).await;
     assert_eq!(shown.field("proto-max-bulk-len"), Some(&Value::bulk("16384")));
 }
@@ -65,7 +66,7 @@ async fn request_elements_bound_the_arguments_of_a_request() {
     let mut client = proxy.connect().await;
     let fits = client.call(&[&["COMMAND", "INFO"][..], &["ping"; 14]].concat()).await;
     assert_eq!(fits.items().len(), 14);
-    is_refused(&proxy, &[&["COMMAND", "INFO"][..], &["ping"; 15]].concat(), "invalid multibulk length").await;
+    is_refused(&proxy, &[&["COMMAND", "INFO"][..], &["ping"; 15]].concat(), error::MULTIBULK_LENGTH).await;
 }
 
 #[apply(simulated)]
@@ -77,7 +78,7 @@ async fn key_bytes_bound_the_name_of_a_lock() {
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
     let long = format!("{key}x");
     for command in [&["RLOCK", &long, "1000"][..], &["RUNLOCK", &long, "t"], &["REXTEND", &long, "t", "1000"]] {
-        assert_eq!(client.call(command).await, Value::error("ERR key is too long: at most 40 bytes"));
+        assert_eq!(client.call(command).await, Value::error(error::key_too_long(40)));
     }
     assert_eq!(proxy.counter("errors_limit").await, 3);
 }
@@ -144,7 +145,7 @@ async fn limits_connections_rejects_the_next_client() {
     let before = rejected(&one.call(&["INFO", "redlock"]).await.text());
     for count in before + 1..=before + 3 {
         let mut third = ByteClient::connect(proxy.address()).await;
-        third.expect_bytes("-ERR max number of clients reached\r\n").await;
+        third.expect_bytes(format!("-{}\r\n", error::MAX_CLIENTS)).await;
         third.expect_eof().await;
         let info = one.call(&["INFO", "redlock"]).await.text();
         assert_eq!(rejected(&info), count, "{info}");
@@ -263,14 +264,15 @@ async fn request_limits_are_lower_before_auth() {
         let fleet = shared(Kind::any(), 3).await;
         let options = patient(fleet.addresses()).password("secret");
         let proxy = start(options.set_all(&settings)).await;
-        is_refused(&proxy, &vec!["PING"; elements + 1], "unauthenticated multibulk length").await;
-        is_refused(&proxy, &["ECHO", &"x".repeat(bytes + 1)], "unauthenticated bulk length").await;
+        is_refused(&proxy, &vec!["PING"; elements + 1], "ERR Protocol error: unauthenticated multibulk length").await;
+        is_refused(&proxy, &["ECHO", &"x".repeat(bytes + 1)], "ERR Protocol error: unauthenticated bulk length").await;
 
         let mut client = ByteClient::connect(proxy.address()).await;
-        let no_auth = Value::error("NOAUTH Authentication required.");
         let long = "x".repeat(bytes);
-        assert_eq!(client.call(&["ECHO", &long]).await, no_auth);
-        assert_eq!(client.call(&[&["COMMAND", "INFO"][..], &vec!["x"; elements - 2]].concat()).await, no_auth);
+        assert!(client.call(&["ECHO", &long]).await.is_error_with("NOAUTH"));
+        assert!(
+            client.call(&[&["COMMAND", "INFO"][..], &vec!["x"; elements - 2]].concat()).await.is_error_with("NOAUTH")
+        );
         assert_eq!(client.call(&["AUTH", "secret"]).await, Value::ok());
         let longer = format!("{long}x");
         assert_eq!(client.call(&["ECHO", &longer]).await, Value::bulk(&longer));
@@ -294,7 +296,7 @@ async fn reply_nesting_bounds_what_a_primary_may_answer() {
         node.once("SET", Action::Reply(nested));
         let reply = proxy.command(&["RLOCK", "job", "30000"]).await.text();
         // An array is an invalid reply to SET at any depth, but only one that is nested too deeply closes the link.
-        assert!(reply.starts_with("NOQUORUM 0 of 1 primaries voted, 1 needed: "), "{reply}");
+        assert!(reply.starts_with(&format!("{}: ", error::no_quorum(0, 1, 1))), "{reply}");
         let reconnected = async || proxy.info("primary0").await.is_some_and(|line| line.contains(",reconnects=1,"));
         if fine {
             assert!(reply.ends_with("an answer of an unexpected type"), "{reply}");
@@ -341,7 +343,7 @@ async fn low_descriptor_limit_lowers_max_connections() {
         clients_in.push(connect_until_accepted(&proxy).await);
     }
     let mut next = ByteClient::connect(proxy.address()).await;
-    next.expect_bytes("-ERR max number of clients reached\r\n").await;
+    next.expect_bytes(format!("-{}\r\n", error::MAX_CLIENTS)).await;
     assert!(Lock::of(&clients_in[0].call(&["RLOCK", &support::unique_key("seated"), "30000"]).await).is_some());
 }
 

@@ -8,6 +8,7 @@ use support::{
     unique_key,
 };
 
+use crate::common::texts::{logged, reason};
 use crate::common::{
     LONGEST_TTL, PROXY, Rig, ended, granted, on_acquire, patient, primary_field, reasons, relays, scripted, settled,
     start, take_with_retries, voters,
@@ -144,7 +145,7 @@ async fn events_of_a_primary_are_logged_once_for_all_links() {
     proxy.terminate();
     ended(&proxy).await;
     let log = proxy.log().split_off(before);
-    for event in ["does not vote", ": connected", "is quarantined"] {
+    for event in ["does not vote", ": connected", logged::QUARANTINED] {
         let count = log.lines().filter(|line| line.contains(event) && line.contains(&address)).count();
         // On a busy machine, a link's handshake may time out, which is another event.
         assert!((1..4).contains(&count), "{event}: {log}");
@@ -157,7 +158,7 @@ async fn the_advice_against_eviction_names_dragonflys_flag() {
     node.set_info("maxmemory", "1000000");
     node.set_info("cache_mode", "cache");
     let proxy = start(patient([node.address()])).await;
-    assert!(proxy.wait_for_log("may evict keys").await.contains("start it without --cache_mode"));
+    assert!(proxy.wait_for_log(logged::MAY_EVICT).await.contains("start it without --cache_mode"));
 }
 
 #[apply(simulated)]
@@ -195,7 +196,7 @@ async fn link_is_replaced_after_silence_timeout_ms() {
     eventually(async || nodes[0].accepted() > connections, "another connection").await;
     let waited = asked.elapsed();
     assert!(waited >= Duration::from_millis(650), "given up after {waited:?} of 700 ms");
-    proxy.wait_for_log("timed out after 700 ms").await;
+    proxy.wait_for_log(&reason::timed_out(700)).await;
     assert_eq!(proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
 }
 
@@ -251,7 +252,7 @@ async fn handshake_times_out_after_connect_timeout_ms() {
             assert!(gap >= Duration::from_millis(timeout) * 9 / 10, "given up after {gap:?} of {timeout} ms");
         }
         let (_, shown) = reasons(&proxy.command(&["RLOCK", &unique_key("links"), LONGEST_TTL]).await);
-        assert_eq!(shown, [(silent.address(), format!("timed out after {timeout} ms"))]);
+        assert_eq!(shown, [(silent.address(), reason::timed_out(timeout))]);
     }
 }
 
@@ -264,7 +265,7 @@ async fn failed_initial_connection_is_retried() {
         let proxy = Proxy::start(PROXY, patient(relays.iter().map(Relay::address))).await;
         let shown = async || {
             let (_, shown) = reasons(&proxy.command(&["RLOCK", &unique_key("links"), LONGEST_TTL]).await);
-            shown.iter().all(|(_, reason)| reason == "connection refused")
+            shown.iter().all(|(_, reason)| reason == reason::REFUSED)
         };
         eventually(shown, "all three to refuse").await;
         relays.iter().for_each(Relay::accept);

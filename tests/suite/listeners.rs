@@ -5,6 +5,7 @@ use std::process::Command;
 
 use support::{ByteClient, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, free_port, shared, unique_key};
 
+use crate::common::texts::error;
 use crate::common::{PROXY, admin_address, ended, get, granted, patient};
 
 /// Starts a proxy with a normal listener and a `locks_only` listener. Returns it with the address of the latter.
@@ -28,7 +29,7 @@ async fn locks_only_listener_has_no_upstream() {
     assert_eq!(proxy.info("upstream").await.as_deref(), Some("up"));
 
     let mut client = ByteClient::connect(&locks).await;
-    assert!(client.call(&["SET", "k", "v"]).await.is_error_with("ERR unknown command"));
+    assert!(client.call(&["SET", "k", "v"]).await.is_error_with(error::UNKNOWN_COMMAND));
     assert_eq!(client.call(&["PING"]).await, Value::simple("PONG"));
     let info = client.call(&["INFO", "redlock"]).await.text();
     assert!(info.contains("upstream:none\r\n") && info.contains("mode:lock_only\r\n"), "{info}");

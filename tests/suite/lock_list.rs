@@ -6,6 +6,7 @@ use support::{
     ByteClient, Direction, Fault, Fleet, Kind, TIMEOUT, Value, eventually, free_port, run_program, shared, unique_key,
 };
 
+use crate::common::texts::{error, printed};
 use crate::common::{
     Bystander, LONGEST_TTL, PROMPT, PROXY, Rig, SESSION_TTL, bind, every_rig, granted, occupy, patient, resp3, start,
     take,
@@ -201,7 +202,7 @@ async fn rbreak_can_be_switched_off() {
     let (mut client, key) = (proxy.connect().await, unique_key("kept"));
     let lock = take(&mut client, fleet, &key, "60000").await;
     let holder = field(&client.call(&["RINSPECT", &key]).await, "holder").text();
-    assert!(client.call(&["RBREAK", &key, &holder]).await.is_error_with("ERR RBREAK is switched off"));
+    assert!(client.call(&["RBREAK", &key, &holder]).await.is_error_with(error::RBREAK_OFF));
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
 }
 
@@ -301,7 +302,7 @@ async fn locks_and_break_subcommands_list_and_break_a_lock() {
     let proxy = start(patient(fleet.addresses()).set("key_prefix", unique_key("listed") + ":")).await;
     let address = proxy.address();
     let (code, stdout, _) = run(&["locks", &address]).await;
-    assert_eq!((code, stdout.as_str()), (Some(0), "No lock is held.\n"));
+    assert_eq!((code, stdout), (Some(0), format!("{}\n", printed::NO_LOCKS)));
 
     let mut client = proxy.connect().await;
     granted(&client.call(&["RLOCK", "deploy\x1b[2J", "60000", "OWNER", "ci"]).await);
@@ -319,7 +320,7 @@ async fn locks_and_break_subcommands_list_and_break_a_lock() {
     let (code, stdout, stderr) = run(&["break", "deploy\x1b[2J", &address]).await;
     assert!(code == Some(1) && stdout.contains("owner     ci\n") && stderr.contains("--yes"), "{stdout}{stderr}");
     let (code, stdout, stderr) = run(&["break", "deploy\x1b[2J", &address, "--yes"]).await;
-    assert!(code == Some(0) && stdout.contains("The lock is broken."), "{stdout}{stderr}");
+    assert!(code == Some(0) && stdout.contains(printed::BROKEN), "{stdout}{stderr}");
     let (code, _, stderr) = run(&["break", "deploy", &address, "--yes"]).await;
     assert_eq!((code, stderr.as_str()), (Some(1), "deploy is not held\n"));
     let (code, _, stderr) = run(&["locks", &format!("127.0.0.1:{}", free_port())]).await;

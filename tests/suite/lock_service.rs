@@ -2,6 +2,7 @@
 
 use support::{Fleet, Kind, Proxy, Value, eventually, redis_cli, run_program, shared, unique_key};
 
+use crate::common::texts::{error, reason};
 use crate::common::{Rig, every_primary_holds, every_rig, granted, no_primary_holds, patient, resp3, start};
 
 const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suite/clients");
@@ -54,7 +55,7 @@ async fn redis_cli_reports_errors_in_its_exit_code() {
     let output = redis_cli(proxy.port(), &["-e", "RLOCK", "job", "soon"]).await;
     assert!(!output.status.success());
     let printed_error = String::from_utf8_lossy(&output.stderr);
-    assert!(printed_error.contains("ERR value is not an integer or out of range"), "{printed_error}");
+    assert!(printed_error.contains(error::NOT_AN_INTEGER), "{printed_error}");
 }
 
 /// Runs `script` with the interpreter `program`, once for each shared rig. The script's arguments are `arguments`, the
@@ -133,10 +134,8 @@ async fn noquorum_names_each_primary_and_its_reason() {
     for server in fleet.iter_mut() {
         server.kill();
     }
-    let expected = format!(
-        "-NOQUORUM 0 of 3 primaries voted, 2 needed: {} connection refused; {} connection refused; {} connection refused\r\n",
-        addresses[0], addresses[1], addresses[2]
-    );
+    let reasons: Vec<_> = addresses.iter().map(|address| format!("{address} {}", reason::REFUSED)).collect();
+    let expected = format!("-{}: {}\r\n", error::no_quorum(0, 3, 2), reasons.join("; "));
     let all_refuse = async || {
         let mut client = proxy.connect().await;
         let reply = client.call(&["RLOCK", "job", "1000"]).await;
@@ -174,7 +173,7 @@ async fn records_carry_the_key_prefix_and_clients_never_see_it() {
     no_primary_holds(fleet, &format!("some:app/{key}")).await;
 
     // The check for reserved names applies to the client's name, before any prefix is added.
-    let reserved = Value::error("ERR names beginning with 'redlock-proxy:' are reserved");
+    let reserved = Value::error(error::RESERVED);
     assert_eq!(client.call(&["RLOCK", "redlock-proxy:x", "1000"]).await, reserved);
     assert_eq!(other.command(&["RLOCK", "redlock-proxy:x", "1000"]).await, reserved);
 }

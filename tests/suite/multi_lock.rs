@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use support::{ByteClient, Fault, Kind, Value, eventually, unique_key};
 
+use crate::common::texts::error;
 use crate::common::{
     Random, Rig, every_primary_holds, every_rig, granted, no_primary_holds, occupy, patient, reasons, resp3, start,
     with_usage,
@@ -60,15 +61,15 @@ async fn rmlock_nulls_and_errors_are_those_of_rlock() {
     let mut client = resp3(&rig.proxy).await;
     assert_eq!(call(&mut client, "RMLOCK", &keys, &["30000"]).await, Value::Null);
     for (words, text) in [
-        (&["RMLOCK", "1", "a"][..], "ERR wrong number of arguments for 'rmlock' command"),
+        (&["RMLOCK", "1", "a"][..], error::arity("rmlock").as_str()),
         (&["RMLOCK", "0", "a", "1000"], "ERR numkeys should be greater than 0"),
         (&["RMLOCK", "x", "a", "1000"], "ERR numkeys should be greater than 0"),
         (&["RMLOCK", "9", "a", "1000"], "ERR Number of keys can't be greater than number of args"),
         (&["RMLOCK", "2", "a", "a", "1000"], "ERR a key is named twice"),
-        (&["RMLOCK", "2", "a", "b", "3"], "ERR invalid expire time in 'rmlock' command: 4 to 60000 milliseconds"),
-        (&["RMLOCK", "1", "a", "1000", "FENCE"], "ERR syntax error"),
-        (&["RMUNLOCK", "1", "a", "t", "more"], "ERR wrong number of arguments for 'rmunlock' command"),
-        (&["RMEXTEND", "1", "a", "t", "x"], "ERR value is not an integer or out of range"),
+        (&["RMLOCK", "2", "a", "b", "3"], &error::invalid_ttl("rmlock", 4, 60_000)),
+        (&["RMLOCK", "1", "a", "1000", "FENCE"], error::SYNTAX),
+        (&["RMUNLOCK", "1", "a", "t", "more"], &error::arity("rmunlock")),
+        (&["RMEXTEND", "1", "a", "t", "x"], error::NOT_AN_INTEGER),
     ] {
         assert_eq!(client.call(words).await, Value::Error(with_usage(words[0], text)), "{words:?}");
     }
@@ -106,7 +107,7 @@ async fn rmlock_without_a_quorum_keeps_none() {
     let keys = keys(3);
     rig.relays[..2].iter().for_each(|relay| relay.set_both(Fault::BlackHole));
     let (head, list) = reasons(&call(&mut client, "RMLOCK", &keys, &["30000"]).await);
-    assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
+    assert_eq!(head, error::no_quorum(1, 3, 2));
     assert_eq!(list.len(), 2, "{list:?}");
     assert!(call(&mut client, "RMUNLOCK", &keys, &["t"]).await.is_error_with("NOQUORUM"));
     assert!(call(&mut client, "RMEXTEND", &keys, &["t", "1000"]).await.is_error_with("NOQUORUM"));

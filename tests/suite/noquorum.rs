@@ -5,35 +5,34 @@ use std::time::Duration;
 use support::{Action, Direction, Fault, Kind, Proxy, Relay, ScriptedNode, Sentinel, Server, ServerOptions, Value};
 use support::{eventually, free_port, unique_key};
 
+use crate::common::texts::{error, reason};
 use crate::common::{LONGEST_TTL, PROXY, Rig, granted, on_acquire, patient, reasons, scripted, start, voters};
 
 /// Pairs of a server's error message and the reason that the proxy reports for it.
 const WORDS: [(&str, &str); 18] = [
-    ("OOM command not allowed when used memory > 'maxmemory'.", "out of memory"),
-    ("ERR Out of memory", "out of memory"),
-    ("ERR Error running script (call to f_6a): @user_script:2: -OOM command not allowed", "out of memory"),
+    ("OOM command not allowed when used memory > 'maxmemory'.", reason::OUT_OF_MEMORY),
+    ("ERR Out of memory", reason::OUT_OF_MEMORY),
+    ("ERR Error running script (call to f_6a): @user_script:2: -OOM command not allowed", reason::OUT_OF_MEMORY),
     ("READONLY You can't write against a read only replica.", "read-only"),
     ("ERR Error running script (call to f_6a): @user_script:1: -READONLY You can't write", "read-only"),
     // Redis 6.2 gives the script location twice, and omits the dash if the command had already started.
     (
         "ERR Error running script (call to f_6a): @user_script:2: @user_script: 2: -OOM command not allowed",
-        "out of memory",
+        reason::OUT_OF_MEMORY,
     ),
     ("ERR Error running script (call to f_6a): @user_script:2: LOADING Redis is loading", "loading"),
     ("ERR Error running script (call to f_6a): @user_script:2: BUSY Redis is busy", "busy"),
-    ("ERR Error running script (call to f_6a): @user_script:2: NOAUTH Authentication required.", NO_PASSWORD),
+    ("ERR Error running script (call to f_6a): @user_script:2: NOAUTH Authentication required.", reason::NO_PASSWORD),
     ("ERR Error running script (call to f_6a): @user_script:2: @user_script: 2: -MISCONF No disk", "MISCONF No disk"),
     ("LOADING Redis is loading the dataset in memory", "loading"),
     ("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.", "busy"),
-    ("ERR max number of clients reached", "too many clients"),
-    ("NOAUTH Authentication required.", NO_PASSWORD),
+    ("ERR max number of clients reached", reason::TOO_MANY_CLIENTS),
+    ("NOAUTH Authentication required.", reason::NO_PASSWORD),
     ("MISCONF Errors writing to the AOF file", "MISCONF Errors writing to the AOF file"),
     ("NOREPLICAS Not enough good replicas to write.", "NOREPLICAS Not enough good replicas to write."),
     ("ERR unknown command 'SET', with args beginning with: 'job' 'secret' ", "ERR unknown command 'SET'"),
     ("ERR a\u{1b}[31mb", "ERR a?[31mb"),
 ];
-
-const NO_PASSWORD: &str = "authentication failed: it requires a password, and none is configured";
 
 /// Starts a proxy and three mock primaries, two of which answer every lock operation with the error `words`.
 async fn two_reply_with(words: &str) -> ([ScriptedNode; 3], Proxy) {
@@ -58,7 +57,8 @@ async fn noquorum_names_each_kind_of_server_error() {
         ] {
             let reply = proxy.command(&[&[command], commands].concat()).await;
             let expected = format!(
-                "NOQUORUM 1 of 3 primaries voted, 2 needed: {} {reason}; {} {reason}",
+                "{}: {} {reason}; {} {reason}",
+                error::no_quorum(1, 3, 2),
                 nodes[0].address(),
                 nodes[1].address()
             );
@@ -96,8 +96,7 @@ async fn wrongtype_means_not_held_in_every_error_format() {
 async fn noquorum_reports_disagreement_among_primaries() {
     let nodes: [ScriptedNode; 3] = std::array::from_fn(|_| scripted());
     let proxy = start(patient(nodes.iter().map(ScriptedNode::address))).await;
-    let expected =
-        format!("NOQUORUM 2 of 3 primaries voted, 2 needed that agree: {} connection lost", nodes[2].address());
+    let expected = format!("{} that agree: {} connection lost", error::no_quorum(2, 3, 2), nodes[2].address());
 
     voters(&proxy, 3).await;
     nodes[0].once("EVALSHA", Action::bytes(":1\r\n"));
@@ -174,7 +173,7 @@ async fn wrong_primary_password_is_authentication_failed() {
         let shown = async || {
             let reply = proxy.command(&["RLOCK", &unique_key("reasons"), LONGEST_TTL]).await;
             let (_, reasons) = reasons(&reply);
-            reasons.iter().map(|(_, reason)| reason).eq(["authentication failed", NO_PASSWORD])
+            reasons.iter().map(|(_, reason)| reason).eq([reason::AUTH_FAILED, reason::NO_PASSWORD])
         };
         eventually(shown, "both to be reported as refused").await;
         assert!(!proxy.log().contains("wrong@"), "no password is logged:\n{}", proxy.log());
@@ -202,7 +201,7 @@ async fn queued_requests_also_report_the_silent_primaries() {
             client.send(&["RLOCK", key, LONGEST_TTL]).await;
         }
         let replies = client.read_replies(keys.len()).await;
-        let silent = [0, 1].map(|node| (rig.address(node), "timed out after 1000 ms".to_owned()));
+        let silent = [0, 1].map(|node| (rig.address(node), reason::timed_out(1000)));
         for reply in &replies {
             assert_eq!(reasons(reply).1, silent, "whether it was sent or still queued");
         }
@@ -223,7 +222,7 @@ async fn failed_probe_does_not_mark_a_primary_as_replica() {
     let options = patient(nodes.iter().map(ScriptedNode::address)).set("probe_interval_ms", 100);
     let proxy = start(options.set("quorum", 3)).await;
     nodes[0].on("ROLE", Action::error("BUSY Redis is busy running a script."));
-    let expected = Value::error(format!("NOQUORUM 2 of 3 primaries voted, 3 needed: {} busy", nodes[0].address()));
+    let expected = Value::error(format!("{}: {} busy", error::no_quorum(2, 3, 3), nodes[0].address()));
     eventually(
         async || proxy.command(&["RLOCK", &unique_key("reasons"), LONGEST_TTL]).await == expected,
         "the probe to be refused",

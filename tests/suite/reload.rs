@@ -6,7 +6,8 @@ use std::os::unix::net::UnixDatagram;
 use support::{Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, shared, unique_key};
 use tempfile::TempDir;
 
-use crate::common::{RAISE_MAX_TTL, granted, patient, start, voters};
+use crate::common::texts::{error, logged};
+use crate::common::{granted, patient, start, voters};
 
 /// A proxy with a configuration file, and the file's folder.
 struct Configured {
@@ -38,8 +39,6 @@ impl Configured {
     }
 }
 
-const READ: &str = "configuration reloaded";
-
 #[tokio::test]
 async fn sighup_changes_max_ttl_for_connected_clients() {
     for quarantine in ["auto", "off"] {
@@ -47,18 +46,14 @@ async fn sighup_changes_max_ttl_for_connected_clients() {
         let options = patient(fleet.addresses()).set("quarantine", quarantine);
         let configured = Configured::start("attempts: 3\n", options).await;
         let mut client = configured.proxy.connect().await;
-        let refused = |most| {
-            format!(
-                "ERR invalid expire time in 'rlock' command: 4 to {most} milliseconds{RAISE_MAX_TTL} [MAXTTL {most}]"
-            )
-        };
+        let refused = |most| error::above_max_ttl("rlock", 4, most);
         assert_eq!(client.call(&["RLOCK", "job", "300000"]).await, Value::error(refused(60_000)));
 
-        let logged = configured.reload("max_ttl_ms: 300000\n", READ).await;
+        let logged = configured.reload("max_ttl_ms: 300000\n", logged::RELOADED).await;
         assert!(logged.contains("changed=\"max_ttl_ms\"") && !logged.contains("WARN"), "{logged}");
         let lock = granted(&client.call(&["RLOCK", "job", "300000"]).await);
 
-        configured.reload("max_ttl_ms: 5000\n", READ).await;
+        configured.reload("max_ttl_ms: 5000\n", logged::RELOADED).await;
         assert_eq!(client.call(&["RLOCK", "other", "300000"]).await, Value::error(refused(5_000)));
         assert_eq!(client.call(&["RUNLOCK", "job", &lock.token]).await, Value::Integer(1));
     }
@@ -75,7 +70,8 @@ async fn sighup_says_why_a_raised_max_ttl_has_no_effect() {
     ] {
         let configured = Configured::start("fence_retention_ms: 60000\n", options).await;
         configured.reload("max_ttl_ms: 300000\nfence_retention_ms: 300000\n", reason).await;
-        assert!(configured.proxy.command(&["RLOCK", &unique_key("job"), "300000"]).await.is_error_with("ERR invalid"));
+        let refused = configured.proxy.command(&["RLOCK", &unique_key("job"), "300000"]).await;
+        assert!(refused.is_error() && refused.text().ends_with("[MAXTTL 60000]"), "{refused:?}");
     }
 }
 
@@ -95,15 +91,15 @@ async fn sighup_changes_limits_and_log_while_locks_are_held() {
     let text = "limits: {waiters: 2, key_bytes: 100}\nlog: {level: debug}\nrbreak: false\nattempts: 7\n";
     let logged = configured.reload(text, "require a restart").await;
     assert!(
-        logged.contains(READ) && logged.contains("rbreak, limits.key_bytes, limits.waiters, log.level"),
+        logged.contains(logged::RELOADED) && logged.contains("rbreak, limits.key_bytes, limits.waiters, log.level"),
         "{logged}"
     );
     assert!(logged.contains("keys=\"attempts\""), "{logged}");
     waiters[1].send(&["RLOCK", &key, "60000", "WAIT", "60000"]).await;
     eventually(async || proxy.counter("waiters").await == 2, "a second waiter").await;
     let mut newcomer = proxy.connect().await;
-    assert!(newcomer.call(&["RLOCK", &"x".repeat(101), "1000"]).await.is_error_with("ERR key is too long"));
-    assert!(newcomer.call(&["RBREAK", &key, "0123456789ab"]).await.is_error_with("ERR RBREAK is switched off"));
+    assert!(newcomer.call(&["RLOCK", &"x".repeat(101), "1000"]).await.is_error_with(&error::key_too_long(100)));
+    assert!(newcomer.call(&["RBREAK", &key, "0123456789ab"]).await.is_error_with(error::RBREAK_OFF));
     assert_eq!(client.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
     proxy.wait_for_log("DEBUG").await;
 }
@@ -136,7 +132,7 @@ async fn passwords_change_for_clients_and_primaries() {
     let mut operator = server.connect().await;
     operator.call(&["AUTH", "first"]).await;
     operator.call(&["CONFIG", "SET", "requirepass", "second"]).await;
-    let logged = configured.reload(&text("second"), READ).await;
+    let logged = configured.reload(&text("second"), logged::RELOADED).await;
     assert!(logged.contains("primaries, auth.password") && !logged.contains("second"), "{logged}");
     // Existing client connections stay authenticated. New connections, to the proxy and to the primary, use the new
     // password.
@@ -178,7 +174,7 @@ async fn second_password_allows_password_rotation() {
     for (auth, taken) in
         [("{password: new, second_password: old}", [true, true, false]), ("{password: new}", [false, true, false])]
     {
-        assert!(configured.reload(&format!("auth: {auth}\n"), READ).await.contains("auth.second_password"));
+        assert!(configured.reload(&format!("auth: {auth}\n"), logged::RELOADED).await.contains("auth.second_password"));
         for (password, is_taken) in ["old", "new", ""].into_iter().zip(taken) {
             let mut client = support::ByteClient::connect(configured.proxy.address()).await;
             assert_eq!(client.call(&["AUTH", password]).await == Value::ok(), is_taken, "{auth}: {password}");

@@ -21,6 +21,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+use crate::common::texts::error;
 use crate::common::{HEAVY, Rig, SharedRig, patient, start};
 
 async fn rig() -> &'static SharedRig {
@@ -350,7 +351,7 @@ async fn one_try_ends_although_a_proxy_drains_for_ever() -> Result<(), Box<dyn s
     let drain = async {
         while let Ok((mut socket, _)) = listener.accept().await {
             while let Ok(1..) = socket.read(&mut [0; 1024]).await {
-                let _ = socket.write_all(b"-ERR the proxy is shutting down\r\n").await;
+                let _ = socket.write_all(format!("-{}\r\n", error::SHUTTING_DOWN).as_bytes()).await;
             }
         }
     };
@@ -359,7 +360,7 @@ async fn one_try_ends_although_a_proxy_drains_for_ever() -> Result<(), Box<dyn s
         outcome = timeout(TIMEOUT, locks.acquire(Lock::new("job").wait(Duration::ZERO))) => outcome?,
         () = drain => panic!("the listener has failed"),
     };
-    assert!(matches!(&outcome, Err(Error::Unavailable(text)) if text.contains("shutting down")), "{outcome:?}");
+    assert!(matches!(&outcome, Err(Error::Unavailable(text)) if text.contains(error::SHUTTING_DOWN)), "{outcome:?}");
     Ok(())
 }
 

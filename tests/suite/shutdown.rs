@@ -8,9 +8,8 @@ use support::{
     TIMEOUT, Value, eventually, shared, unique_key,
 };
 
+use crate::common::texts::error;
 use crate::common::{draining, ended, granted, no_primary_holds, patient, start, with_usage};
-
-const REFUSAL: &str = "ERR the proxy is shutting down";
 
 /// Starts a proxy in front of the mock primaries `nodes`, and makes them delay their SET replies by `delay`. If `relay`
 /// is given, the third primary is reached through it.
@@ -72,11 +71,11 @@ async fn drain_refuses_new_locks_but_extends_and_releases() {
         proxy.interrupt();
         draining(&proxy).await;
 
-        assert_eq!(client.call(&["RLOCK", &unique_key("late"), "30000"]).await, Value::error(REFUSAL));
-        assert_eq!(client.call(&["RLOCK", &key, "30000", "OWNER", "me"]).await, Value::error(REFUSAL));
+        assert_eq!(client.call(&["RLOCK", &unique_key("late"), "30000"]).await, Value::error(error::SHUTTING_DOWN));
+        assert_eq!(client.call(&["RLOCK", &key, "30000", "OWNER", "me"]).await, Value::error(error::SHUTTING_DOWN));
         // Invalid commands still get their usual error.
         let mistake = client.call(&["RLOCK", &key, "x"]).await;
-        assert_eq!(mistake, Value::error(with_usage("RLOCK", "ERR value is not an integer or out of range")));
+        assert_eq!(mistake, Value::error(with_usage("RLOCK", error::NOT_AN_INTEGER)));
         let info = client.call(&["INFO", "redlock"]).await.text();
         assert!(info.contains("\r\nready:0\r\n"), "{info}");
         assert!(client.call(&["REXTEND", &key, &lock.token, "40000"]).await.integer() > 0);
@@ -205,8 +204,8 @@ async fn polling_client_is_refused_once_and_disconnected() {
     let (fleet, upstream) = (shared(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
     let upstream = upstream.address();
     for (arguments, command, refusal) in [
-        (&[][..], &["RLOCK", "KEY", "30000"][..], Some(REFUSAL)),
-        (&["--upstream", &upstream], &["RLOCK", "KEY", "30000"], Some(REFUSAL)),
+        (&[][..], &["RLOCK", "KEY", "30000"][..], Some(error::SHUTTING_DOWN)),
+        (&["--upstream", &upstream], &["RLOCK", "KEY", "30000"], Some(error::SHUTTING_DOWN)),
         (&["--upstream", &upstream, "--set", "adopt=polled*"], &["SET", "KEY", "v", "NX", "PX", "30000"], None),
     ] {
         let options = arguments.iter().fold(patient(fleet.addresses()), |options, word| options.argument(*word));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use support::resp::encode_command;
 use support::{Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, Value};
 
+use crate::common::texts::logged;
 use crate::common::{bind, counted, ended, every_primary_holds, granted, relays, start, voters};
 
 async fn behind_relays(configure: impl FnOnce(ProxyOptions) -> ProxyOptions) -> (Fleet, Vec<Relay>, Proxy) {
@@ -89,7 +90,7 @@ async fn a_mass_loss_is_announced_by_late_renewals_and_logged_briefly() {
     assert_eq!(proxy.counter("session_lost").await, 0);
     counted(&proxy, "session_lost", 150).await;
     assert!(proxy.wait_for_log("further session locks were lost").await.contains("locks=50"));
-    assert_eq!(proxy.log().matches("session lock lost").count(), 100);
+    assert_eq!(proxy.log().matches(logged::SESSION_LOCK_LOST).count(), 100);
     proxy.terminate();
     ended(&proxy).await;
 }

@@ -7,6 +7,7 @@ use support::{
     Feature, Fleet, Kind, Omission, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, run_program,
 };
 
+use crate::common::texts::reason;
 use crate::common::{
     Browser, PROXY, admin_address, former, get_until, granted, patient, settled, start, take_with_retries, voters,
 };
@@ -146,7 +147,7 @@ async fn a_crash_loads_no_seal_after_a_restart_or_an_operators_save() {
         fleet[2].restart().await;
         proxy.reconfigure(options(fleet.addresses()));
         proxy.restart().await;
-        refuses(&proxy, "restarted without a valid seal").await;
+        refuses(&proxy, reason::NO_SEAL).await;
     };
     tokio::join!(case(false, "on"), case(true, "on"), case(true, "off"));
 }
@@ -167,7 +168,7 @@ async fn a_log_that_was_switched_off_is_not_trusted() {
     proxy.kill();
     restart_cleanly(&mut fleet).await;
     proxy.restart().await;
-    refuses(&proxy, "restarted without a valid seal").await;
+    refuses(&proxy, reason::NO_SEAL).await;
 }
 
 #[tokio::test]
@@ -277,7 +278,7 @@ async fn each_member_shows_which_settings_it_lacks() {
     }
     get_until(&admin_address(&proxy).await, "/state", |page| verdicts.iter().all(|it| page.body.contains(it))).await;
     crash(&mut fleet[..2]).await;
-    refuses(&proxy, "restarted without a valid seal").await;
+    refuses(&proxy, reason::NO_SEAL).await;
 }
 
 #[tokio::test]

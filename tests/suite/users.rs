@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use support::{ByteClient, Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually};
 use tempfile::TempDir;
 
+use crate::common::texts::error;
 use crate::common::{patient, start};
 
 mod escalation;
@@ -16,7 +17,6 @@ mod upstream_identity;
 
 /// The password of every user, unless a test says otherwise.
 const PASSWORD: &str = "hidden";
-const NO_AUTH: &str = "NOAUTH Authentication required.";
 
 /// Two teams, which may each lock and inspect their own names, and an operator who may do everything except lock.
 const TEAMS: &str = "
@@ -126,7 +126,7 @@ async fn call(client: &mut ByteClient, line: &str) -> Value {
 
 /// Returns the error for a `user` who lacks `right` on `key`.
 fn denied(user: &str, right: &str, key: &str) -> Value {
-    Value::error(format!("NOPERM User {user} has no permissions to {right} the '{key}' key"))
+    Value::error(error::no_permission(user, &format!("{right} the '{key}' key")))
 }
 
 /// Returns the sorted lock names in a reply to RLOCKS.

@@ -6,6 +6,7 @@ use support::{Fleet, Kind, Proxy, Sentinel, Server, ServerOptions, Value, eventu
 use tokio::process::{Child, Command};
 
 use super::start_with_admin;
+use crate::common::texts::printed;
 use crate::common::{Browser, PROXY, SESSION_TTL, admin_address, granted, patient, start};
 
 /// Starts a job for the lock `backup`, which runs until its input is closed.
@@ -20,7 +21,7 @@ async fn both_proxies_show_a_handover_between_them() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let (first, second) = (start_with_admin(&fleet).await, start_with_admin(&fleet).await);
     let mut pages = [Browser::open(&first.1).await, Browser::open(&second.1).await];
-    pages[0].shows("locks-note", &["No lock is held."]).await;
+    pages[0].shows("locks-note", &[printed::NO_LOCKS]).await;
     pages[0].shows("name", &[&format!(":{}", first.0.port())]).await;
 
     // The name, the holder, its client, the age, the time left, and the waiters.
@@ -42,7 +43,7 @@ async fn both_proxies_show_a_handover_between_them() {
         page.until("locks", |text| is_row(text, &["ben"])).await;
     }
     drop(ben.stdin.take());
-    pages[0].shows("locks-note", &["No lock is held."]).await;
+    pages[0].shows("locks-note", &[printed::NO_LOCKS]).await;
 }
 
 #[tokio::test]

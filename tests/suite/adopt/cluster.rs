@@ -5,6 +5,7 @@ use support::{Cluster, ClusterOptions, Feature, Fleet, Kind, Proxy, Value, event
 use super::hashes::ENTER;
 use super::{release, take};
 use crate::cluster::options;
+use crate::common::texts::error;
 use crate::common::{patient, start, voters};
 
 const SLOTS: [u16; 3] = [2730, 8192, 13653];
@@ -59,7 +60,7 @@ async fn a_cluster_client_learns_no_nodes_from_a_proxy_that_adopts() {
         let mut client = proxy.connect().await;
         for subcommand in ["SLOTS", "shards", "Nodes"] {
             let reply = client.call(&["CLUSTER", subcommand]).await;
-            assert_eq!(reply.is_error_with("ERR This instance has cluster support disabled"), is_refused, "{reply:?}");
+            assert_eq!(reply.is_error_with(error::NO_CLUSTER), is_refused, "{reply:?}");
             assert_eq!(reply.is_error(), is_refused, "{reply:?}");
         }
 

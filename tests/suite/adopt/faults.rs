@@ -3,6 +3,7 @@
 use support::{Feature, Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
 
 use super::{Front, RELEASE, adopting, digest, lock, release, take, with_long_locks};
+use crate::common::texts::error;
 use crate::common::{PROXY, former, no_primary_holds, settled, start, voters};
 
 async fn own(kind: Kind) -> (Fleet, Server, Proxy) {
@@ -75,7 +76,7 @@ async fn lock_code_gets_tryagain_without_a_quorum() {
         &["EVAL", RELEASE, "1", &key, "me"],
     ] {
         let answer = proxy.command(command).await;
-        assert!(answer.is_error_with("TRYAGAIN NOQUORUM 1 of 3 primaries voted"), "{command:?}: {answer:?}");
+        assert!(answer.is_error_with(&format!("TRYAGAIN {}", error::no_quorum(1, 3, 2))), "{command:?}: {answer:?}");
     }
     assert_eq!(proxy.counter("adopted_noquorum").await, 6);
 }

@@ -4,6 +4,7 @@ use support::{Kind, Value};
 
 use super::{Front, adopting, lock, take};
 use crate::common::start;
+use crate::common::texts::logged;
 
 #[apply(simulated)]
 async fn overwrites_are_counted_and_logged_once() {
@@ -15,7 +16,7 @@ async fn overwrites_are_counted_and_logged_once() {
         assert_eq!(front.proxy.counter("adopted_overwritten").await, count);
     }
     front.proxy.terminate();
-    front.proxy.wait_for_log("shutting down").await;
+    front.proxy.wait_for_log(logged::SHUTTING_DOWN).await;
     let log = front.proxy.log();
     let warnings: Vec<&str> = log.lines().filter(|line| line.contains("`adopt_overwrite: false`")).collect();
     assert!(matches!(warnings[..], [line] if line.contains(&key)), "{log}");

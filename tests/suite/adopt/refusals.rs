@@ -3,6 +3,7 @@
 use support::{Kind, Value, unique_key};
 
 use super::{Front, lock, take};
+use crate::common::texts::error;
 
 mod warnings;
 
@@ -50,6 +51,7 @@ async fn each_kind_of_refusal_is_counted_and_logged_once() {
     let long_key = format!("{key:x<4097}");
     proxy.command(&["RLOCK", &held, "50000"]).await.items();
     let served = proxy.counter("adopted_commands").await;
+    let not_run = error::not_run("INCR");
     let ways: [(&[&str], &str, &str); 8] = [
         (&["SET", &key, "secret", "NX", "EX", "120"], &key, "raise `max_ttl_ms`"),
         (&["SET", &key, "secret", "NX"], &key, "give the lock an expiry"),
@@ -58,13 +60,13 @@ async fn each_kind_of_refusal_is_counted_and_logged_once() {
         (&["SETEX", &held, "9", "you"], &held, "take it with NX"),
         (&["EVAL", "while true do end", "1", &key, "secret"], &key, "`while`"),
         (&["EVAL", &"(".repeat(16_000), "1", &key], &key, "nested"),
-        (&["INCR", &key], &key, "INCR is not run"),
+        (&["INCR", &key], &key, &not_run),
     ];
     for (command, ..) in ways.iter().flat_map(|way| [way, way]) {
         assert!(proxy.command(command).await.is_error_with("ERR"), "{command:?}");
     }
     assert_eq!((proxy.counter("adopted_commands").await, proxy.counter("adopted_refused").await), (served, 16));
-    proxy.wait_for_log("INCR is not run").await;
+    proxy.wait_for_log(&not_run).await;
     let log = proxy.log();
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("lock code is refused")).collect();
     assert_eq!(lines.len(), ways.len(), "{lines:#?}");
@@ -106,7 +108,12 @@ async fn a_key_after_large_values_is_seen_or_the_request_refused() {
     let mut client = proxy.connect().await;
     let [large, too_large] = [300_000, 2_000_000].map(|length| "v".repeat(length));
     assert_eq!(client.call(&["MSET", &data, &large, "other", "v"]).await, Value::ok());
-    assert!(client.call(&["MSET", &data, &large, &key, "v"]).await.is_error_with("ERR MSET is not run"));
+    assert!(
+        client
+            .call(&["MSET", &data, &large, &key, "v"])
+            .await
+            .is_error_with(&format!("ERR {}", error::not_run("MSET")))
+    );
     assert!(
         client.call(&["MSET", &data, &too_large, "other", "v"]).await.is_error_with("ERR a request with several keys")
     );
@@ -122,7 +129,12 @@ async fn only_the_first_key_of_a_modules_command_is_checked() {
     let Front { upstream, proxy, .. } = Front::start(Kind::any()).await;
     let (key, document) = (lock(), format!("\"{}\"", "v".repeat(2_000_000)));
     assert_eq!(take(&proxy, &key, "me").await, Value::ok());
-    assert!(proxy.command(&["JSON.MSET", &key, "$", "1"]).await.is_error_with("ERR JSON.MSET is not run"));
+    assert!(
+        proxy
+            .command(&["JSON.MSET", &key, "$", "1"])
+            .await
+            .is_error_with(&format!("ERR {}", error::not_run("JSON.MSET")))
+    );
     let relayed: [&[&str]; 3] = [
         &["JSON.MSET", "large", "$", &document, "small", "$", "1"],
         &["JSON.MGET", "small", &key, "$"],

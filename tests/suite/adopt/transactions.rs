@@ -4,6 +4,7 @@ use support::resp::encode_command;
 use support::{ByteClient, Feature, Kind, Value};
 
 use super::{Front, lock, take};
+use crate::common::texts::error;
 
 /// Test scenarios, each a sequence of commands separated by semicolons. `K` and `L` stand for lock keys, and `D` for a
 /// data key. A second client sends the commands prefixed with `other`.
@@ -163,7 +164,7 @@ async fn a_transaction_cannot_take_a_lock_and_use_data() {
         for sending in [Sending::Pipelined, Sending::OneByOne] {
             let replies = through(&front, &format!("MULTI; {commands}; EXEC; EXISTS K; EXISTS D"), &key, sending).await;
             let [.., end, holder, data] = &replies[..] else { panic!("{commands}") };
-            assert!(end.is_error_with("EXECABORT") && end.text().ends_with("with a separate command"), "{end:?}");
+            assert!(end.is_error_with("EXECABORT") && end.text().ends_with(error::WRITE_SEPARATELY), "{end:?}");
             assert_eq!([holder, data], [&Value::Integer(0); 2], "{commands}");
         }
     }

@@ -7,6 +7,7 @@ use support::{
     unique_key,
 };
 
+use crate::common::texts::logged;
 use crate::common::{LONGEST_TTL, PROXY, admin_address, get, get_until, granted, patient, start};
 
 pub(super) const SETTING: &str = "auth.allow_anonymous";
@@ -222,7 +223,7 @@ async fn a_reload_lends_the_password_only_to_its_new_clients() {
     let options = options.argument("--config").argument(file.path().display().to_string());
     let proxy = start(options.known_password(UPSTREAM_PASSWORD)).await;
     let reload = async |auth: &str| {
-        let reloads = || proxy.log().matches("configuration reloaded").count();
+        let reloads = || proxy.log().matches(logged::RELOADED).count();
         let before = reloads();
         write(auth);
         proxy.hang_up();
@@ -294,7 +295,7 @@ async fn locks_only_is_closed_until_the_upstream_has_answered() {
         }
 
         relay.accept();
-        proxy.wait_for_log("the upstream is reachable").await;
+        proxy.wait_for_log(logged::UPSTREAM_REACHABLE).await;
         let reply = call(&["RINSPECT", "job"]).await;
         if has_password {
             assert_refused(&reply, "DENIED");

@@ -6,6 +6,7 @@ use support::resp::encode_command;
 use support::{ByteClient, Feature, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::anonymous::{UPSTREAM_PASSWORD, assert_locks, guarded, options, with_password};
+use crate::common::texts::error;
 use crate::common::{LONGEST_TTL, granted, start};
 
 async fn call(client: &mut ByteClient, command: &str) -> Value {
@@ -100,7 +101,7 @@ async fn a_split_or_pipelined_login_gets_only_its_own_rights() {
 
     let mut clients = logged_in_awkwardly(&proxy, "shop").await;
     for client in &mut clients {
-        assert!(call(client, "RLOCK payroll 1000").await.is_error_with("NOPERM User shop"));
+        assert!(call(client, "RLOCK payroll 1000").await.is_error_with(&error::no_permission("shop", "")));
         granted(&client.call(&["RLOCK", &unique_key("shop"), LONGEST_TTL]).await);
     }
 
@@ -129,7 +130,7 @@ async fn no_refused_or_unanswered_command_changes_the_rights() {
         client.send(&["ECHO", "end"]).await;
         while client.read_reply().await != Value::bulk("end") {}
         let reply = call(&mut client, "RLOCK payroll 1000").await;
-        assert!(reply.is_error_with("NOPERM User shop"), "{pipeline}: {reply:?}");
+        assert!(reply.is_error_with(&error::no_permission("shop", "")), "{pipeline}: {reply:?}");
     }
 }
 

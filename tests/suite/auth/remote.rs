@@ -13,6 +13,7 @@ use support::{
 use super::anonymous::{
     SETTING, UPSTREAM_PASSWORD, assert_locks, assert_refused, guarded, options, with_default_rights, with_password,
 };
+use crate::common::texts::logged;
 use crate::common::{PROXY, get, granted, request, start};
 
 const REMOTE: &str = "192.0.2.1";
@@ -127,7 +128,7 @@ async fn other_machines_may_retry_until_the_upstream_has_answered() {
         assert!(proxy.wait_for_log("a client is refused").await.contains(SETTING));
 
         relay.accept();
-        proxy.wait_for_log("the upstream is reachable").await;
+        proxy.wait_for_log(logged::UPSTREAM_REACHABLE).await;
         assert_eq!(ByteClient::connect(&address).await.call(&["AUTH", UPSTREAM_PASSWORD]).await, Value::ok());
     }
 }
@@ -205,7 +206,7 @@ async fn removing_the_users_admits_no_waiting_stranger() {
 
     fs::write(&file, "users: []").expect("the write succeeds");
     proxy.hang_up();
-    proxy.wait_for_log("configuration reloaded").await;
+    proxy.wait_for_log(logged::RELOADED).await;
     assert_refused(&stranger.call(&["RLOCKS"]).await, "DENIED");
     assert_locks(&mut member).await;
 }

@@ -6,6 +6,7 @@ use support::{
 };
 
 use super::{DAY, SLOTS, field, hold, key_in, masters, options, patient_nodes};
+use crate::common::texts::logged;
 use crate::common::{PROXY, patient, start, voters};
 
 /// Waits until the proxy's reply to a lock request contains `words`.
@@ -24,7 +25,7 @@ async fn the_seeds_may_be_gone_later() {
     let has_followed = async || field(&proxy, 0, "current_address").await == Value::bulk(cluster.address(1));
     eventually(has_followed, "the member to follow its slot").await;
     voters(&proxy, 3).await;
-    let warning = proxy.wait_for_log("the members in slots 2730 and 8192 are on one shard").await;
+    let warning = proxy.wait_for_log(&format!("the members in slots 2730 and 8192 {}", logged::ON_ONE_SHARD)).await;
     assert!(warning.contains("replace it by slot 1364"), "{warning}");
 }
 
@@ -99,14 +100,14 @@ async fn a_shard_without_a_replica_is_reported_only_under_full_coverage() {
     let mut cluster = masters(Kind::any(), 3).await;
     let options = options(cluster.seeds()).set("cluster_members", 5);
     let strict = start(options.clone()).await;
-    assert!(strict.wait_for_log("has no replica").await.contains("set cluster-require-full-coverage to no"));
+    assert!(strict.wait_for_log(logged::NO_REPLICA).await.contains("set cluster-require-full-coverage to no"));
     assert_eq!(field(&strict, 4, "slot").await, Value::Integer(14_745));
     for node in 0..3 {
         cluster[node].config_set("cluster-require-full-coverage", "no").await;
     }
     // All warnings about one topology are logged together, and this one comes first.
     let lenient = start(options).await;
-    lenient.wait_for_log("are on one shard").await;
+    lenient.wait_for_log(logged::ON_ONE_SHARD).await;
     hold(&lenient, "job").await;
-    assert!(!lenient.log().contains("has no replica"), "{}", lenient.log());
+    assert!(!lenient.log().contains(logged::NO_REPLICA), "{}", lenient.log());
 }

@@ -6,6 +6,7 @@ use serde_json::json;
 use support::{Fleet, Kind, ServerOptions, Value, eventually};
 
 use super::{DAY, masters, options};
+use crate::common::texts::logged;
 use crate::common::{granted, patient, start};
 
 /// Returns the address of a node, and what keeps the cluster running.
@@ -51,9 +52,9 @@ async fn a_cluster_of_one_shard_votes_without_a_hash_tag() {
 async fn full_coverage_is_mentioned_only_where_it_exists() {
     let (seed, _cluster) = cluster(3).await;
     let proxy = start(options([seed]).set("cluster_members", 5)).await;
-    proxy.wait_for_log("are on one shard").await;
+    proxy.wait_for_log(logged::ON_ONE_SHARD).await;
     proxy.terminate();
-    proxy.wait_for_log("shutting down").await;
+    proxy.wait_for_log(logged::SHUTTING_DOWN).await;
     assert_eq!(proxy.log().contains("cluster-require-full-coverage"), Kind::any() != Kind::Dragonfly);
 }
 

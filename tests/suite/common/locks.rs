@@ -77,10 +77,6 @@ pub(crate) async fn take_with_retries(proxy: &Proxy, key: &str, ttl: &str) -> Lo
     lock.expect("it was waited for")
 }
 
-/// The advice that ends the error for a ttl above `max_ttl_ms`.
-pub(crate) const RAISE_MAX_TTL: &str = "; renew a shorter lock, or raise max_ttl_ms on all proxies, up to a day. \
-                                        All locks then pause for that long if a majority of the primaries loses its data";
-
 /// Returns `error` as a lock command gives it: with its usage, if the words are those of Redis.
 pub(crate) fn with_usage(command: &str, error: &str) -> String {
     let command = command.to_uppercase();

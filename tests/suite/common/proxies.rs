@@ -6,6 +6,8 @@ use std::time::Duration;
 use support::{ByteClient, Proxy, ProxyOptions, Value, eventually};
 use tokio::time::Instant;
 
+use super::texts::logged;
+
 /// Path of the binary under test.
 pub(crate) const PROXY: &str = env!("CARGO_BIN_EXE_redlock-proxy");
 
@@ -90,7 +92,7 @@ pub(crate) async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
 
 /// Waits until the proxy has started to shut down and has closed its listening port.
 pub(crate) async fn draining(proxy: &Proxy) {
-    proxy.wait_for_log("shutting down").await;
+    proxy.wait_for_log(logged::SHUTTING_DOWN).await;
     let closed = async || ByteClient::try_connect(proxy.address()).await.is_err();
     eventually(closed, "the listening port to be closed").await;
 }

@@ -3,6 +3,7 @@
 use support::{Fleet, Kind, Proxy, Value, eventually, shared, unique_key};
 
 use super::{Fenced, counter, counters, hours_ahead, lock_and_release, release, second_rounds, set_counters, take};
+use crate::common::texts::error;
 use crate::common::{
     LONGEST_TTL, Lock, Rig, SharedRig, every_primary_holds, no_primary_holds, outlive, patient, reasons, settled, start,
 };
@@ -98,7 +99,7 @@ async fn counter_keys_contain_the_prefix_once() {
         assert!(lock_and_release(&proxy, &key).await > first.number, "{kind}");
         // A counter's name cannot be used as a lock name.
         let reply = client.call(&["RLOCK", &counter(&key), LONGEST_TTL]).await;
-        assert_eq!(reply, Value::error("ERR names beginning with 'redlock-proxy:' are reserved"), "{kind}");
+        assert_eq!(reply, Value::error(error::RESERVED), "{kind}");
     }
 }
 
@@ -107,7 +108,7 @@ async fn counter_keys_contain_the_prefix_once() {
 async fn refuses_to_number(proxy: &Proxy, fleet: &Fleet, key: &str, what: &str) -> Vec<(String, String)> {
     let reply = proxy.command(&["RLOCK", key, LONGEST_TTL, "FENCE"]).await;
     let (head, mut reasons) = reasons(&reply);
-    assert_eq!(head, "NOQUORUM 3 of 3 primaries voted, 2 needed that accept its number", "{what}: {reply:?}");
+    assert_eq!(head, format!("{} that accept its number", error::no_quorum(3, 3, 2)), "{what}: {reply:?}");
     let last = reasons.pop().expect("the reason");
     assert_eq!(last, ("the".to_owned(), "fencing number was not accepted by a quorum".to_owned()), "{what}: {reply:?}");
     no_primary_holds(fleet, key).await;

@@ -4,6 +4,7 @@ use support::{Fleet, Kind, Proxy, eventually, unique_key};
 
 use super::load::Load;
 use super::{LONGEST, apply, options, primaries, proxy, states};
+use crate::common::texts::printed;
 use crate::common::{PROXY, admin_address, former, get_until, granted, patient, start, voters};
 
 #[tokio::test]
@@ -19,7 +20,7 @@ async fn a_dead_primary_is_replaced_under_load() {
     let (code, text) = apply(&changed).await;
     assert_eq!(code, Some(0), "{text}");
     let (new, dead) = (fleet[3].address(), fleet[2].address());
-    assert!(text.starts_with(&format!("+{new} -{dead}: the members are ")), "{text}");
+    assert!(text.starts_with(&format!("+{new} -{dead}{} ", printed::MEMBERS)), "{text}");
     assert!(text.contains(&format!("{new} must vote first")), "{text}");
     load.makes_progress().await;
     assert_eq!(load.end().await.concat(), [""; 0], "no client has noticed anything");
@@ -120,7 +121,7 @@ async fn a_running_member_leaves_once_its_successor_votes() {
     let load = Load::start(&[&all]).await;
     let (going, coming) = (fleet[2].address(), fleet[3].address());
     let (code, text) = primaries(&all, &["apply", "--without", &going], "").await;
-    let changes: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once(": the members are")?.0)).collect();
+    let changes: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once(printed::MEMBERS)?.0)).collect();
     assert_eq!((code, changes.join(" ")), (Some(0), format!("+{coming} -{going}")), "{text}");
     load.makes_progress().await;
     assert_eq!(load.end().await.concat(), [""; 0], "no client has noticed anything");

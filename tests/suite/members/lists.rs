@@ -6,6 +6,7 @@ use std::time::Duration;
 use support::{Fleet, Kind, Proxy, Relay, eventually, unique_key};
 
 use super::{LONGEST, options, proxy, states};
+use crate::common::texts::error;
 use crate::common::{PROXY, granted, reasons, relays, start};
 
 /// A wait that outlasts a quarantine.
@@ -20,7 +21,7 @@ async fn is_left_out(fleet: &Fleet, proxy: &Proxy) {
     };
     eventually(absent, "the members that it lacks to be shown").await;
     let refusal = async || reasons(&proxy.command(&["RLOCK", &unique_key("job"), LONGEST]).await);
-    let alone = async || refusal().await.0 == "NOQUORUM 1 of 3 primaries voted, 2 needed";
+    let alone = async || refusal().await.0 == error::no_quorum(1, 3, 2);
     eventually(alone, "the vote of the one primary that both have").await;
     let (_, why) = refusal().await;
     assert!(why.iter().any(|(address, reason)| *address == fleet[1].address() && reason.contains("not configured")));
@@ -52,7 +53,7 @@ async fn a_second_list_waits_for_the_shared_primary() {
     tokio::time::sleep(LONG).await;
     granted(&first.command(&["RLOCK", &unique_key("job"), LONGEST]).await);
     let (head, why) = reasons(&second.command(&["RLOCK", &unique_key("job"), LONGEST]).await);
-    assert_eq!(head, "NOQUORUM 0 of 3 primaries voted, 2 needed");
+    assert_eq!(head, error::no_quorum(0, 3, 2));
     assert!(why.iter().any(|(_, reason)| reason.contains(&format!("begins when {shared} can be used"))), "{why:?}");
     // It restarts empty. The first proxy knows which set it belongs to.
     fleet[0].restart().await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use support::{Fleet, Kind, Proxy, Relay, Value, eventually, unique_key};
 
 use super::{LONGEST, apply, options, options_at, primaries, proxy};
+use crate::common::texts::logged;
 use crate::common::{PROXY, granted, start, voters};
 
 const MARKER: &str = "redlock-proxy:marker";
@@ -73,7 +74,7 @@ async fn one_of_two_conflicting_changes_yields() {
     let proxy = Proxy::start(PROXY, options(&fleet, &[0, 1, 2, 3])).await;
     let is_told = async || fleet[0].get(RECORD).await.is_some_and(|record| record.ends_with("+g"));
     eventually(is_told, "the first to get the record of the quorum").await;
-    proxy.wait_for_log("is quarantined").await;
+    proxy.wait_for_log(logged::QUARANTINED).await;
     voters(&proxy, 4).await;
     granted(&lock(&proxy).await);
 }

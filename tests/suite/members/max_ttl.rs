@@ -3,6 +3,7 @@
 use support::{Fleet, Kind, Proxy, Relay, eventually, run_program};
 
 use super::{LONGEST, proxy};
+use crate::common::texts::error;
 use crate::common::{PROXY, counted, no_primary_holds, patient, relays, start, voters};
 
 async fn stored(fleet: &Fleet) -> Vec<String> {
@@ -42,8 +43,8 @@ async fn a_default_is_not_written_after_a_data_loss() {
     counted(&proxy, "quarantines", 1).await;
     voters(&proxy, 3).await;
     assert_eq!(stored(&fleet).await, [LONGEST; 3]);
-    let refusal = format!("{:?}", proxy.command(&["RLOCK", "job", "2001"]).await);
-    assert!(refusal.contains("to 2000 milliseconds; renew a shorter lock, or raise max_ttl_ms"), "{refusal}");
+    let refusal = proxy.command(&["RLOCK", "job", "2001"]).await;
+    assert!(refusal.is_error_with(&error::above_max_ttl("rlock", 4, 2_000)), "{refusal:?}");
 }
 
 #[apply(simulated)]

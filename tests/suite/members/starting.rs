@@ -3,6 +3,7 @@
 use support::{Fleet, Kind, Proxy, ProxyOptions, Value, eventually, unique_key};
 
 use super::primaries;
+use crate::common::texts::reason;
 use crate::common::{PATIENT_MS, PROXY, admin_address, former, get, get_until, granted, patient, start, voters};
 
 /// The `max_ttl_ms` of these tests: a day, so that no wait ends by itself.
@@ -34,7 +35,7 @@ async fn a_new_set_names_the_command_that_ends_its_wait() {
     checkpoints(&fleet).await;
     let other = Proxy::start(former(), waiting(&fleet)).await;
     for text in [
-        proxy.wait_for_log("new set: ").await,
+        proxy.wait_for_log(reason::NEW_SET).await,
         format!("{:?}", lock(&proxy).await),
         format!("{:?}", proxy.command(&["RLOCKS"]).await),
         get(&admin, "/ready").await.body,
@@ -42,7 +43,7 @@ async fn a_new_set_names_the_command_that_ends_its_wait() {
     ] {
         assert!(text.contains("new set: as expected, no lock is granted for 872") && text.contains(COMMAND), "{text}");
     }
-    assert!(lock(&proxy).await.is_error_with("NOQUORUM new set: "));
+    assert!(lock(&proxy).await.is_error_with(&format!("NOQUORUM {}", reason::NEW_SET)));
     assert_eq!(proxy.info("set_wait").await.as_deref(), Some("new_set"));
     for words in [&[][..], &["begin", "--yes"]] {
         let (code, text) = primaries(&proxy, words, "").await;
@@ -59,7 +60,7 @@ async fn a_new_set_names_the_command_that_ends_its_wait() {
     voters(&other, 3).await;
     assert!(other.command(&["RLOCK", "held", "60000"]).await.is_null());
     assert_eq!(primaries(&proxy, &["begin", "--now"], "").await, (Some(0), "the set grants locks already\n".into()));
-    assert_eq!(proxy.log().matches("new set: ").count(), 1, "{}", proxy.log());
+    assert_eq!(proxy.log().matches(reason::NEW_SET).count(), 1, "{}", proxy.log());
 }
 
 #[tokio::test]
@@ -113,7 +114,7 @@ async fn at_once_says_that_it_came_too_late() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let first = Proxy::start(PROXY, waiting(&fleet)).await;
     eventually(async || fleet.holding("redlock-proxy:members").await == 3, "the set to be founded").await;
-    assert!(!first.wait_for_log("new set: ").await.contains("too late"));
+    assert!(!first.wait_for_log(reason::NEW_SET).await.contains("too late"));
     drop(first);
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("redlock.yaml");

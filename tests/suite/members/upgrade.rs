@@ -8,6 +8,7 @@ use tokio::process::Command;
 
 use super::load::Load;
 use super::{LONGEST, apply, options, proxy};
+use crate::common::texts::printed;
 use crate::common::{PROXY, former, granted, voters};
 
 /// Runs `redlock-proxy primaries apply` and kills it after its first step. Returns its first line of output.
@@ -33,7 +34,7 @@ async fn membership_changes_work_beside_a_previous_release() {
     load.makes_progress().await;
 
     let first = apply_and_be_killed(&all).await;
-    assert!(first.contains("the members are"), "{first}");
+    assert!(first.contains(printed::MEMBERS), "{first}");
     upgraded.upgrade(PROXY).await;
 
     let replaced = Proxy::start(PROXY, options(&fleet, &[0, 1, 3])).await;

@@ -8,6 +8,7 @@ use support::{ByteClient, Feature, Fleet, Kind, Proxy, Server, ServerOptions, ev
 
 use super::workload::Workload;
 use super::{DAY, address_on_machine, on_machine, primaries};
+use crate::common::texts::reason;
 use crate::common::{
     Random, admin_address, from_environment, get, get_until, granted, patient, primary_field, start, voters,
 };
@@ -67,15 +68,15 @@ impl Flaw {
     fn is_named_in(self, refusal: &str) -> bool {
         let words = match self {
             Self::NoReplicas => ["NOREPLICAS", "min-replicas-to-write"],
-            Self::Full => ["out of memory", "maxmemory"],
+            Self::Full => [reason::OUT_OF_MEMORY, "maxmemory"],
             Self::FailedSnapshot => ["MISCONF", "disable persistence"],
             Self::Dead => ["(connection", "first repair"],
             Self::SharesMachine => ["are on 127.0.1.", "another machine"],
-            Self::ForeignKey => ["cannot be shown to be a lock", "move other data"],
-            Self::Veto => ["off for the whole set", "delete redlock-proxy:no-refill"],
+            Self::ForeignKey => [reason::UNPROVEN_KEY, "move other data"],
+            Self::Veto => [reason::REFILL_VETOED, "delete redlock-proxy:no-refill"],
             Self::InnerSet => ["another set", "different databases"],
             Self::Forbids(command) => return refusal.contains("NOPERM") && refusal.contains(&format!("'{command}")),
-            Self::NewPassword => ["requires a password", "correct its entry"],
+            Self::NewPassword => [reason::NO_PASSWORD, "correct its entry"],
             Self::HarmlessKey => return false,
         };
         words.iter().all(|word| refusal.contains(word))

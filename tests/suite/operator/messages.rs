@@ -11,6 +11,7 @@ use support::{
 use support::resp::encode_command;
 
 use super::{DAY, primaries};
+use crate::common::texts::{logged, reason};
 use crate::common::{PROXY, granted, patient, scripted, settled, start, voters};
 
 async fn field(proxy: &Proxy, index: usize, name: &str) -> String {
@@ -111,7 +112,7 @@ async fn a_cluster_has_failovers_and_migrations_but_no_false_warning() {
     assert!(cause_of_quarantine(&proxy, 2).await.contains("slot migrated"));
     let log = proxy.log();
     let (before, after) = log.split_once("primary failed over").expect("it is logged");
-    assert!(!before.contains("has no replica") && after.contains("primary slot migrated"), "{log}");
+    assert!(!before.contains(logged::NO_REPLICA) && after.contains("primary slot migrated"), "{log}");
 }
 
 #[tokio::test]
@@ -155,7 +156,7 @@ async fn a_full_primary_is_reported_with_the_fencing_counters() {
     let mut fleet = Fleet::start(Kind::Redis, 3).await;
     let proxy = start(patient(fleet.addresses())).await;
     fleet[0].config_set("maxmemory", "1").await;
-    assert!(proxy.wait_for_log("out of memory").await.contains("FENCE keeps a key for fence_retention_ms"));
+    assert!(proxy.wait_for_log(reason::OUT_OF_MEMORY).await.contains("FENCE keeps a key for fence_retention_ms"));
 }
 
 #[tokio::test]

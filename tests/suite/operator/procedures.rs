@@ -11,6 +11,7 @@ use tempfile::NamedTempFile;
 
 use super::workload::Workload;
 use super::{DAY, address_on_machine, on_machine, primaries};
+use crate::common::texts::logged;
 use crate::common::{PROXY, ended, former, granted, patient, start, voters};
 
 const ALL_RIGHTS: &str = "lock: ['*'], inspect: ['*'], break: ['*'], relay: true, admin: true";
@@ -38,7 +39,7 @@ impl File {
     }
 
     async fn reload(&self, proxy: &Proxy, text: &str) {
-        let reloads = || proxy.log().matches("configuration reloaded").count();
+        let reloads = || proxy.log().matches(logged::RELOADED).count();
         let before = reloads();
         self.write(text);
         proxy.hang_up();
@@ -217,7 +218,7 @@ async fn fail_back_from_a_shared_machine() {
     proxies[0].wait_for_log("that vote are on 127.0.0.1,").await;
     sentinel.fail_over().await;
     primaries(&proxies[0], &["--wait", "25s"]).await.expect("each machine has one");
-    assert!(!proxies[0].wait_for_log("is quarantined").await.contains("restarted"));
+    assert!(!proxies[0].wait_for_log(logged::QUARANTINED).await.contains("restarted"));
     workload.is_served().await;
 }
 

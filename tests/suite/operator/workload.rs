@@ -11,6 +11,7 @@ use support::{ByteClient, Proxy, TIMEOUT, Value, eventually, unique_key};
 use tokio::task::JoinHandle;
 
 use crate::common::granted;
+use crate::common::texts::error;
 
 const KINDS: [&str; 4] = ["FENCE", "OWNER me", "SHARED", "PERMITS 1"];
 
@@ -94,7 +95,7 @@ impl Shared {
         for line in greeting.iter().chain([&line]) {
             client.try_send_raw(encode_command(&line.split(' ').collect::<Vec<_>>())).await.ok()?;
             last = match client.try_read_reply().await.ok()? {
-                Value::Error(error) if error.contains("shutting down") => return None,
+                Value::Error(error) if error == error::SHUTTING_DOWN => return None,
                 // A release that is in flight while the voters change has no verdict, and the manual says to repeat it.
                 reply if line.starts_with("RUNLOCK") && reply.is_error_with("NOQUORUM") => Some(reply),
                 Value::Error(error) => panic!("{line}: {error}"),

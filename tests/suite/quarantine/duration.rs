@@ -5,6 +5,7 @@ use std::time::Duration;
 use support::{Fleet, Kind, Proxy, Value, eventually, unique_key};
 
 use super::{MARKER, Quarantine, state};
+use crate::common::texts::{error, reason};
 use crate::common::{LONGEST_TTL, PROXY, every_primary_holds, granted, outlive, reasons, settled, start, voters};
 
 /// The smallest allowed `max_ttl_ms`, so that a quarantine ends within a test.
@@ -45,12 +46,12 @@ async fn quarantined_primary_gets_everything_and_has_no_vote() {
         fleet[1].kill();
         eventually(async || state(&proxy, 1).await == "down", "it to be down").await;
         let (head, why) = reasons(&proxy.command(&["REXTEND", &key, &lock.token, LONGEST_TTL]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
+        assert_eq!(head, error::no_quorum(1, 3, 2));
         assert!(why[0].1.starts_with("quarantined for ") && why[0].1.ends_with(" ms: flushed"), "{why:?}");
         let (head, _) = reasons(&proxy.command(&["RLOCK", &unique_key("other"), LONGEST_TTL]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
+        assert_eq!(head, error::no_quorum(1, 3, 2));
         let (head, _) = reasons(&proxy.command(&["RUNLOCK", &key, &lock.token]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
+        assert_eq!(head, error::no_quorum(1, 3, 2));
         eventually(async || !fleet[0].exists(&key).await, "the record to be deleted there, too").await;
     }
 }
@@ -105,7 +106,7 @@ async fn a_new_set_grants_its_first_lock_when_max_ttl_has_passed() {
     let proxy = Proxy::start(PROXY, options).await;
     let key = unique_key("job");
     let refused = proxy.command(&["RLOCK", &key, "2000"]).await;
-    assert!(refused.is_error_with("NOQUORUM new set: "), "{refused:?}");
+    assert!(refused.is_error_with(&format!("NOQUORUM {}", reason::NEW_SET)), "{refused:?}");
     assert_eq!(proxy.info("ready").await.as_deref(), Some("0"));
     let witness = unique_key("witness");
     assert_eq!(fleet[0].command(&["SET", &witness, "", "PX", "1500"]).await, Value::ok());
@@ -127,7 +128,7 @@ async fn new_set_waits_for_a_primary_that_is_down() {
             "of a new set, which begins when {} can be used, or by redlock-proxy primaries begin",
             fleet[2].address()
         );
-        head == "NOQUORUM 0 of 3 primaries voted, 2 needed" && why[0].1 == reason
+        head == error::no_quorum(0, 3, 2) && why[0].1 == reason
     };
     eventually(waits, "it to say for whom it waits").await;
     tokio::time::sleep(Duration::from_millis(2_500)).await;

@@ -3,7 +3,8 @@
 use support::{Feature, Fleet, Kind, Proxy, Value, eventually, unique_key};
 
 use super::{MARKER, Quarantine, markers, state};
-use crate::common::{LONGEST_TTL, PROXY, RAISE_MAX_TTL, granted, primary_field, reasons, start, voters};
+use crate::common::texts::error;
+use crate::common::{LONGEST_TTL, PROXY, granted, primary_field, reasons, start, voters};
 
 #[apply(simulated)]
 async fn marker_has_set_size_max_ttl_and_run_id() {
@@ -29,7 +30,7 @@ async fn marker_key_has_the_prefix_and_cannot_be_locked() {
     assert_eq!(markers(&fleet).await, [None, None, None]);
     assert!(fleet[0].exists("app:redlock-proxy:marker").await);
     let refused = proxy.command(&["RLOCK", MARKER, LONGEST_TTL]).await;
-    assert_eq!(refused, Value::error("ERR names beginning with 'redlock-proxy:' are reserved"));
+    assert_eq!(refused, Value::error(error::RESERVED));
     // A different prefix is a different set of locks, with its own markers.
     start(Quarantine::Auto.options(fleet.addresses())).await;
     assert_eq!(markers(&fleet).await.iter().flatten().count(), 3);
@@ -101,8 +102,8 @@ async fn no_ttl_is_longer_than_every_marker_allows() {
     let long = Proxy::start(PROXY, Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 90_000)).await;
     for (verb, arguments) in [("rlock", ["job", "5001"].as_slice()), ("rextend", &["job", "token", "5001"])] {
         let words: Vec<&str> = [verb].iter().chain(arguments).copied().collect();
-        let expected = format!("ERR invalid expire time in '{verb}' command: 4 to 5000 milliseconds");
-        assert_eq!(short.command(&words).await, Value::error(format!("{expected}{RAISE_MAX_TTL} [MAXTTL 5000]")));
+        let expected = error::invalid_ttl(verb, 4, 5_000);
+        assert_eq!(short.command(&words).await, Value::error(error::above_max_ttl(verb, 4, 5_000)));
         let until = "until all primaries have learnt max_ttl_ms=90000, for which all of them must be connected";
         assert_eq!(long.command(&words).await, Value::error(format!("{expected}, {until} [MAXTTL 5000]")));
     }

@@ -5,6 +5,7 @@ use support::{Direction, Fleet, Kind, Proxy, Relay, Value};
 
 use super::data::token;
 use super::{HOUR, options, refilled, wait_for_status};
+use crate::common::texts::reason;
 use crate::common::{PROXY, granted, settled, start};
 
 /// Lua script that adds `ARGV[1]` holders, each with a TTL of one hour, to the shared lock `KEYS[1]`.
@@ -51,7 +52,7 @@ async fn a_large_foreign_value_is_not_read() {
     fleet[2].command(&["SETRANGE", "cached", &BYTES.to_string(), "."]).await;
     fleet[2].command(&["PEXPIRE", "cached", HOUR]).await;
     fleet[0].flushall().await;
-    wait_for_status(&proxy, "cannot be shown to be a lock").await;
+    wait_for_status(&proxy, reason::UNPROVEN_KEY).await;
     let _on = Proxy::start(PROXY, options.set("refill", "on")).await;
     refilled(&proxy).await;
     assert!(relay.bytes(Direction::ToClient) < BYTES, "{} bytes", relay.bytes(Direction::ToClient));

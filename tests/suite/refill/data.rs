@@ -6,9 +6,9 @@ use redlock_locks::entropy::{Entropy as _, SystemEntropy};
 use support::{Fleet, Kind, Proxy, Server, ServerOptions, Value};
 
 use super::{DAY, HOUR, options, refilled, wait_for_status};
+use crate::common::texts::reason;
 use crate::common::{PROXY, former, granted, settled, start, voters};
 
-const UNPROVEN: &str = "has a key that cannot be shown to be a lock";
 const SHA1: &str = "da39a3ee5e6b4b0d3255bfef95601890afd80709";
 
 pub(super) fn token(owner: Option<&Owner>) -> String {
@@ -47,7 +47,7 @@ async fn expiring_data_stops_a_refill_before_its_first_write() {
         create(&fleet[index], commands).await;
         fleet[index].command(&["PEXPIRE", "data", DAY, "NX"]).await;
         let proxy = Proxy::start(PROXY, options(fleet.addresses())).await;
-        wait_for_status(&proxy, &format!("{} {UNPROVEN}", fleet[index].address())).await;
+        wait_for_status(&proxy, &format!("{} {}", fleet[index].address(), reason::UNPROVEN_KEY)).await;
         proxy.wait_for_log("set refill: on if all keys are locks key=data").await;
         drop(proxy);
         assert!(fleet[index].del("data").await && !fleet[0].exists("data").await, "{commands}");
@@ -103,7 +103,7 @@ async fn keeps_late_data(kind: Kind, lock: &str) {
         create(&fleet[0], commands).await;
         let before = fleet[0].command(&["DUMP", "data"]).await;
         fleet[2].del("data").await;
-        wait_for_status(&proxy, UNPROVEN).await;
+        wait_for_status(&proxy, reason::UNPROVEN_KEY).await;
         assert_eq!(fleet[0].command(&["DUMP", "data"]).await, before, "{kind}: {commands}");
     }
 }

@@ -4,6 +4,7 @@
 use support::{ByteClient, Feature, Kind, ScriptedDragonfly, Value};
 
 use super::{Front, proxy_before};
+use crate::common::texts::error;
 
 /// The commands that the proxy adds to Redis's, in the order in which its `COMMAND` replies list them.
 const OWN: [&str; 10] =
@@ -74,7 +75,7 @@ async fn command_docs_by_name_has_lock_commands_without_upstream() {
         assert_eq!(ask(&mut client, "COMMAND GETKEYS RUNLOCK a t").await, keys);
         // Returning only the proxy's commands as the full list would imply that there are no others.
         for line in ["COMMAND DOCS", "COMMAND LIST", "COMMAND INFO", "COMMAND GETKEYS get a", "COMMAND INFO get set"] {
-            assert_eq!(ask(&mut client, line).await, Value::error("ERR syntax error"), "{line}");
+            assert_eq!(ask(&mut client, line).await, Value::error(error::SYNTAX), "{line}");
         }
         assert_eq!(client.call(&["SET", "k", "v"]).await, Value::ok());
     }

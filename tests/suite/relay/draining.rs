@@ -9,6 +9,7 @@ use tokio::io::ErrorKind;
 use tokio::task::JoinSet;
 
 use super::{LONG, PROXY, every_primary_holds, granted, options, pipeline, voting};
+use crate::common::texts::{error, logged};
 use crate::common::{draining, ended};
 
 /// Starts a server and a proxy with the given shutdown grace period.
@@ -64,7 +65,7 @@ async fn in_flight_replies_are_delivered_before_clients_are_closed() {
         for number in 101..=1_000 {
             assert_eq!(busy.read_reply().await, Value::Integer(number), "{kind}");
         }
-        busy.expect_bytes("-ERR the proxy is shutting down\r\n:1\r\n$4\r\n1000\r\n").await;
+        busy.expect_bytes(format!("-{}\r\n:1\r\n$4\r\n1000\r\n", error::SHUTTING_DOWN)).await;
         transaction.send(&["EXEC"]).await;
         transaction.expect_bytes("*1\r\n+OK\r\n").await;
         for client in [&mut idle, &mut transaction, &mut silent, &mut busy] {
@@ -284,7 +285,7 @@ async fn drain_closes_no_client_between_handshake_and_command() {
     let mut client = proxy.connect().await;
     proxy.terminate();
     // Not `draining`, whose SYN is dropped while the port closes, and takes a second to be sent again.
-    proxy.wait_for_log("shutting down").await;
+    proxy.wait_for_log(logged::SHUTTING_DOWN).await;
     for greeting in [&["HELLO", "3"][..], &["CLIENT", "SETNAME", "late"], &["SELECT", "1"]] {
         assert!(!client.call(greeting).await.is_error(), "{greeting:?}");
         assert!(!client.has_ended(), "{greeting:?}");

@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::{Front, LONG, PROXY, granted, options, proxy_before, sharing, voting};
+use crate::common::texts::error;
 
 const MEGABYTE: u64 = 1024 * 1024;
 
@@ -300,7 +301,7 @@ async fn bulk_over_the_limit_is_refused_at_any_length() {
     for (proxy, length) in [(&limited, 16_385_u64), (&limited, 513 * MEGABYTE), (&unlimited, 513 * MEGABYTE)] {
         let mut client = proxy.connect().await;
         client.send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${length}\r\n")).await;
-        client.expect_bytes("-ERR Protocol error: invalid bulk length\r\n").await;
+        client.expect_bytes(format!("-{}\r\n", error::BULK_LENGTH)).await;
         client.expect_closed().await;
     }
 }

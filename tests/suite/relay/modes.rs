@@ -4,10 +4,8 @@
 use support::{ByteClient, Feature, Kind, Value, unique_key};
 
 use super::{Front, LONG, granted, pipeline};
+use crate::common::texts::error;
 use crate::common::with_usage;
-
-const IN_TRANSACTION: &str = "ERR Command not allowed inside a transaction";
-const DISCARDED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 /// Runs `test` on every kind of server, in RESP2 and in RESP3. Its last argument is whether the client uses RESP3.
 async fn in_both_protocols(test: impl AsyncFn(&Front, ByteClient, bool)) {
@@ -46,7 +44,7 @@ async fn a_lock_command_inside_multi_aborts_the_transaction() {
         let [job, before, behind] = ["job", "before", "behind"].map(unique_key);
         for lock in [&["RLOCK", &job, LONG][..], &["RUNLOCK", &job, "t"], &["REXTEND", &job, "t", LONG]] {
             let commands: [&[&str]; 5] = [&["MULTI"], &["SET", &before, "v"], lock, &["SET", &behind, "v"], &["EXEC"]];
-            let expected = ["+OK", "+QUEUED", IN_TRANSACTION, "+QUEUED", DISCARDED];
+            let expected = ["+OK", "+QUEUED", error::IN_TRANSACTION, "+QUEUED", error::DISCARDED];
             client.send_raw(pipeline(&commands)).await;
             assert_eq!(errors(&client.read_replies(5).await), expected, "in a pipeline: {lock:?}");
             for (command, expected) in commands.iter().zip(expected) {
@@ -67,8 +65,8 @@ async fn an_invalid_lock_command_also_aborts_the_transaction() {
         client
             .send_raw(pipeline(&[&["MULTI"], &["RLOCK", "k"], &["SET", &data, "v"], &["EXEC"], &["EXISTS", &data]]))
             .await;
-        let arity = &with_usage("RLOCK", "ERR wrong number of arguments for 'rlock' command");
-        assert_eq!(errors(&client.read_replies(5).await), ["+OK", arity, "+QUEUED", DISCARDED, ":0"]);
+        let arity = &with_usage("RLOCK", &error::arity("rlock"));
+        assert_eq!(errors(&client.read_replies(5).await), ["+OK", arity, "+QUEUED", error::DISCARDED, ":0"]);
         assert!(!front.upstream.exists(&data).await);
         locks_work(&mut client).await;
     })
@@ -90,10 +88,10 @@ async fn after_a_poisoned_transaction_the_next_one_runs() {
             ]))
             .await;
         let replies = client.read_replies(6).await;
-        assert_eq!(errors(&replies), ["+OK", IN_TRANSACTION, DISCARDED, "+OK", "+QUEUED", "[+OK]"]);
+        assert_eq!(errors(&replies), ["+OK", error::IN_TRANSACTION, error::DISCARDED, "+OK", "+QUEUED", "[+OK]"]);
         client.send_raw(pipeline(&[&["MULTI"], &["RLOCK", "k", LONG], &["DISCARD"], &["GET", &data], &["EXEC"]])).await;
         let replies = client.read_replies(5).await;
-        assert_eq!(errors(&replies), ["+OK", IN_TRANSACTION, "+OK", "$\"v\"", "ERR EXEC without MULTI"]);
+        assert_eq!(errors(&replies), ["+OK", error::IN_TRANSACTION, "+OK", "$\"v\"", "ERR EXEC without MULTI"]);
         assert!(front.upstream.exists(&data).await);
         locks_work(&mut client).await;
     })
@@ -126,7 +124,7 @@ async fn upstream_decides_whether_a_transaction_is_open() {
         locks_work(&mut client).await;
         // A nested MULTI is an error, but the transaction stays open.
         client.send_raw(pipeline(&[&["MULTI"], &["MULTI"], &["RLOCK", "k", LONG], &["DISCARD"]])).await;
-        assert_eq!(errors(&client.read_replies(4).await)[2], IN_TRANSACTION);
+        assert_eq!(errors(&client.read_replies(4).await)[2], error::IN_TRANSACTION);
         locks_work(&mut client).await;
     })
     .await;
@@ -142,7 +140,7 @@ async fn resp2_subscription_refuses_lock_commands_like_the_server() {
             client.send_raw(pipeline(&[&[subscribe, &channel, "other"], &["RLOCK", &job, LONG], &["PING", "x"]])).await;
             let replies = client.read_replies(4).await;
             let only = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
-            assert_eq!(replies[2], Value::error(format!("ERR Can't execute 'rlock': {only}")), "{kind}");
+            assert_eq!(replies[2], Value::error(format!("{}: {only}", error::RLOCK_WHILE_SUBSCRIBED)), "{kind}");
             assert_eq!(replies[3], Value::Array(vec![Value::bulk("pong"), Value::bulk("x")]));
             assert_eq!(front.primaries.holding(&job).await, 0, "{kind}");
             client.send_raw(pipeline(&[&[unsubscribe, &channel, "other"]])).await;
@@ -188,7 +186,7 @@ async fn subscribe_after_a_skipped_reply_is_tracked() {
             granted(&locked);
         } else {
             assert!(
-                matches!(&locked, Value::Error(text) if text.starts_with("ERR Can't execute 'rlock'")),
+                matches!(&locked, Value::Error(text) if text.starts_with(error::RLOCK_WHILE_SUBSCRIBED)),
                 "{locked:?}"
             );
         }
@@ -246,7 +244,7 @@ async fn a_monitoring_connection_is_raw() {
                 break reply;
             }
         };
-        assert!(answer.is_error_with("ERR unknown command ") && answer.text().contains("RLOCK"), "{answer:?}");
+        assert!(answer.is_error_with(error::UNKNOWN_COMMAND) && answer.text().contains("RLOCK"), "{answer:?}");
         assert_eq!(front.primaries.holding(&job).await, 0);
     })
     .await;
@@ -262,10 +260,7 @@ async fn nothing_is_run_after_a_protocol_error() {
         bytes.extend(pipeline(&[&["RLOCK", &job, LONG]]));
         client.send_raw(bytes).await;
         let reply = client.read_reply().await;
-        assert!(
-            reply.is_error() && reply.text().ends_with("ERR Protocol error: invalid multibulk length"),
-            "{reply:?}"
-        );
+        assert!(reply.is_error() && reply.text().ends_with(error::MULTIBULK_LENGTH), "{reply:?}");
         client.expect_closed().await;
         assert_eq!(front.primaries.holding(&job).await, 0, "{kind}");
     }

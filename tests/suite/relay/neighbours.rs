@@ -10,6 +10,7 @@ use support::{
 
 use super::sharing::{clients, connections, front};
 use super::{PROXY, options, pipeline};
+use crate::common::texts::error;
 use crate::common::with_descriptors;
 
 const MEGABYTE: usize = 1024 * 1024;
@@ -191,7 +192,7 @@ async fn every_accepted_client_has_a_descriptor_for_its_own_name() {
     let mut served = Vec::new();
     loop {
         let mut client = proxy.connect().await;
-        if client.call(&["CLIENT", "SETNAME", &served.len().to_string()]).await.is_error_with("ERR max number") {
+        if client.call(&["CLIENT", "SETNAME", &served.len().to_string()]).await.is_error_with(error::MAX_CLIENTS) {
             break;
         }
         assert!(client.call(&["GET", "a"]).await.is_null());

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::{Front, LONG, PROXY, SLOW, every_primary_holds, granted, options, pipeline, voting};
 use crate::common::Random;
+use crate::common::texts::error;
 use crate::common::with_usage;
 
 /// Total number of locked increments that the clients of a test perform, spread over `KEYS` keys.
@@ -297,7 +298,7 @@ async fn commands_sent_before_a_half_close_are_run_and_answered() {
         client.send_raw(pipeline(&commands)).await;
         client.shutdown_write().await;
         assert_eq!(client.read_replies(2).await, [Value::ok(), Value::Integer(1)]);
-        assert!(client.read_reply().await.is_error_with("ERR value is not an integer"));
+        assert!(client.read_reply().await.is_error_with(error::NOT_AN_INTEGER));
         granted(&client.read_reply().await);
         client.expect_eof().await;
         assert_eq!(held.upstream.get(&data).await.as_deref(), Some("v"), "{kind}");
@@ -315,7 +316,7 @@ async fn commands_after_a_refused_lock_command_still_run() {
             .send_raw(pipeline(&[&["RLOCK", &job, LONG], &["INCR", &data], &["RLOCK", &job, "x"], &["INCR", &data]]))
             .await;
         let replies = client.read_replies(4).await;
-        let refusal = Value::error(with_usage("RLOCK", "ERR value is not an integer or out of range"));
+        let refusal = Value::error(with_usage("RLOCK", error::NOT_AN_INTEGER));
         assert_eq!(replies, [Value::NullArray, Value::Integer(1), refusal, Value::Integer(2)]);
     }
 }

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::passwords::{PASSWORD, guarded, may_lock, may_not_lock};
 use super::{LONG, PROXY, every_primary_holds, granted, options, pipeline, proxy_before, voting};
+use crate::common::texts::reason;
 use crate::common::{admin_address, get_until, timed};
 
 /// An upstream whose network path can be cut and restored, and a proxy that has already reached it.
@@ -121,7 +122,7 @@ async fn upstream_down_error_mode_replies_with_an_error() {
         outage.take();
         let mut client = outage.proxy.connect().await;
         handshake(&mut client).await;
-        let down = Value::error(format!("UPSTREAMDOWN {}: connection refused", outage.relay.address()));
+        let down = Value::error(format!("UPSTREAMDOWN {}: {}", outage.relay.address(), reason::REFUSED));
         let large = "x".repeat(3_000_000);
         for command in [&["GET", "k"][..], &["PING"], &["SET", "k", &large]] {
             assert_eq!(client.call(command).await, down);

@@ -4,6 +4,7 @@ use support::servers::shared;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
 
 use super::{LONG, PROXY, granted, options, pipeline, proxy_before};
+use crate::common::texts::error;
 use crate::common::with_usage;
 
 pub(super) const PASSWORD: &str = "secret";
@@ -93,11 +94,7 @@ async fn checks_come_in_the_servers_own_order() {
         let proxy = proxy_before(kind, &upstream.address()).await;
         let mut client = proxy.connect().await;
         let arity = client.call(&["RLOCK", "k"]).await;
-        assert_eq!(
-            arity,
-            Value::error(with_usage("RLOCK", "ERR wrong number of arguments for 'rlock' command")),
-            "{kind}"
-        );
+        assert_eq!(arity, Value::error(with_usage("RLOCK", &error::arity("rlock"))), "{kind}");
         may_not_lock(&mut client, kind, "NOAUTH").await;
         let argument = client.call(&["RLOCK", "k", "nonsense"]).await;
         assert!(argument.is_error_with("NOAUTH"), "{argument:?}");
@@ -112,7 +109,7 @@ async fn proxy_and_upstream_each_have_their_own_password() {
         let options = options(shared(kind, 3).await.addresses(), &address).password("front");
         let proxy = Proxy::start(PROXY, options).await;
         let mut client = ByteClient::connect(proxy.address()).await;
-        let noauth = Value::error("NOAUTH Authentication required.");
+        let noauth = Value::error(error::NO_AUTH);
         assert_eq!(client.call(&["GET", "k"]).await, noauth);
         may_not_lock(&mut client, kind, "NOAUTH").await;
         assert!(client.call(&["AUTH", PASSWORD]).await.is_error_with("WRONGPASS"), "the upstream's is not the proxy's");
@@ -135,7 +132,7 @@ async fn proxy_and_upstream_each_have_their_own_password() {
         // authentication with the proxy, not the proxy's with the upstream.
         let mut client = ByteClient::connect(proxy.address()).await;
         client.send_raw("AUTH front\r\nRESET\r\nGET k\r\nAUTH front\r\nGET k\r\n").await;
-        client.expect_bytes("+OK\r\n+RESET\r\n-NOAUTH Authentication required.\r\n+OK\r\n$1\r\nv\r\n").await;
+        client.expect_bytes(format!("+OK\r\n+RESET\r\n-{}\r\n+OK\r\n$1\r\nv\r\n", error::NO_AUTH)).await;
         for _ in 0..20 {
             let mut client = ByteClient::connect(proxy.address()).await;
             let hello: &[&str] = &["HELLO", "3", "AUTH", "default", "front"];

@@ -13,6 +13,7 @@ use support::{ByteClient, Kind, Proxy, Relay, Server, ServerOptions, Value, uniq
 
 use super::{LONG, PROXY, SLOW, options, voting};
 use crate::common::Random;
+use crate::common::texts::error;
 
 /// Number of concurrent test clients.
 const CLIENTS: u64 = 6;
@@ -21,7 +22,7 @@ const COMMANDS: usize = 25;
 
 enum Expected {
     This(Value),
-    Error(&'static str),
+    Error(String),
     /// The expected reply is a grant of the lock with this name.
     Grant(String),
     /// The expected reply is the validity that a successful REXTEND returns.
@@ -81,7 +82,7 @@ impl Client {
     fn check(&mut self, reply: &Value, expected: Expected, position: usize, bytes: &[u8]) {
         let is_right = match expected {
             Expected::This(value) => *reply == value,
-            Expected::Error(prefix) => reply.is_error_with(prefix),
+            Expected::Error(prefix) => reply.is_error_with(&prefix),
             Expected::Grant(key) => {
                 let is_grant = matches!(reply, Value::Array(parts) if parts.len() == 2);
                 self.held.insert(key, if is_grant { reply.items()[0].text() } else { String::new() });
@@ -109,7 +110,7 @@ impl Client {
                 self.counter += 1;
                 ask(&["INCR", &self.name], Expected::This(Value::Integer(self.counter)));
             }
-            7 => ask(&["NONSENSE", &number], Expected::Error("ERR unknown command")),
+            7 => ask(&["NONSENSE", &number], Expected::Error(error::UNKNOWN_COMMAND.to_owned())),
             8 => {
                 self.counter += 1;
                 let result = Value::Array(vec![Value::Integer(self.counter), Value::bulk(&number)]);
@@ -132,14 +133,14 @@ impl Client {
                     let null = if self.is_resp3 { Value::Null } else { Value::NullArray };
                     ask(&["RLOCK", taken, LONG], Expected::This(null));
                 }
-                None => ask(&["RLOCK"], Expected::Error("ERR wrong number of arguments for 'rlock' command")),
+                None => ask(&["RLOCK"], Expected::Error(error::arity("rlock"))),
             },
             15 => ask(&["RUNLOCK", &key, &number], Expected::This(Value::Integer(0))),
             16 => {
                 let null = if self.is_resp3 { Value::Null } else { Value::NullBulk };
                 ask(&["REXTEND", &key, &number, LONG], Expected::This(null));
             }
-            17 => ask(&["rlock", &key, "3"], Expected::Error("ERR invalid expire time in 'rlock' command")),
+            17 => ask(&["rlock", &key, "3"], Expected::Error(error::invalid_ttl("rlock", 4, 60_000))),
             _ => {
                 let Some(lock) = self.held.keys().next().cloned() else { return };
                 let token = self.held.remove(&lock).unwrap_or_default();

@@ -13,6 +13,7 @@ use support::{
 };
 
 use super::{PROXY, options, pipeline};
+use crate::common::texts::error;
 
 /// Starts an upstream and a proxy with `upstream_sharing` enabled.
 pub(super) async fn front(kind: Kind) -> (Server, Proxy) {
@@ -381,7 +382,7 @@ async fn wait_never_counts_a_replica_that_lacks_the_write() {
 
         clients[0].send_raw(pipeline(&[&["MULTI"], &["INCR", "a"], wait, &["EXEC"], &["GET", "a"]])).await;
         let replies = clients[0].read_replies(5).await;
-        assert!(replies[2].is_error_with("ERR with upstream_sharing, WAIT"), "{replies:?}");
+        assert!(replies[2].is_error_with(error::WAIT_WHILE_SHARING), "{replies:?}");
         assert!(replies[3].is_error_with("EXECABORT ") && replies[4] == Value::bulk("1"), "{replies:?}");
 
         clients[1].call(&["MULTI"]).await;
@@ -393,7 +394,7 @@ async fn wait_never_counts_a_replica_that_lacks_the_write() {
 
         clients[3].send_raw(pipeline(&[&["CLIENT", "REPLY", "SKIP"], &["PING"], wait])).await;
         let reply = clients[3].read_reply().await;
-        assert!(reply.is_error_with("ERR with upstream_sharing, WAIT"), "{reply:?}");
+        assert!(reply.is_error_with(error::WAIT_WHILE_SHARING), "{reply:?}");
 
         // A client that has only ever used one connection needs no extra write from the proxy to mark its offset.
         let mut client = proxy.connect().await;

@@ -6,6 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::{Front, LONG, PROXY, granted, pipeline, sharing};
+use crate::common::texts::{logged, reason};
 
 /// How a test client ends its TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +99,7 @@ async fn refused_reset_does_not_bypass_the_password() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn password_added_by_the_upstream_applies_to_open_clients() {
     let mut front = Front::start(Kind::any()).await;
-    front.proxy.wait_for_log("the upstream is reachable").await;
+    front.proxy.wait_for_log(logged::UPSTREAM_REACHABLE).await;
     front.upstream.kill();
     let failure = front.proxy.wait_for_log("the upstream is unreachable").await;
     let mut client = ByteClient::connect(front.proxy.address()).await;
@@ -115,9 +116,9 @@ async fn password_added_by_the_upstream_applies_to_open_clients() {
             });
         }
     });
-    if !failure.contains("connection refused") {
+    if !failure.contains(reason::REFUSED) {
         // The dying server dropped a health check, as a full one does. Locks do not ask it before the next check.
-        let is_checked = async || front.proxy.log().matches("the upstream is reachable").count() == 2;
+        let is_checked = async || front.proxy.log().matches(logged::UPSTREAM_REACHABLE).count() == 2;
         eventually(is_checked, "the next health check").await;
     }
     let refused = client.call(&["RLOCK", "comes-back", LONG]).await;

@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::tree::Tools;
 use super::{Ended, another_proxy, ended, output, rig, run, signal, written};
+use crate::common::texts::printed;
 use crate::common::{LONGEST_TTL, PROXY, granted};
 
 fn file(folder: &TempDir, name: &str) -> String {
@@ -39,7 +40,7 @@ async fn taken_lock_exits_silently_with_75() {
         |status, errors: &str| Ended { status: Some(status), output: String::new(), errors: errors.to_owned() };
     assert_eq!(ended(run(&rig.proxy.address(), &[&key, "echo", "x"])).await, refused(75, ""));
     assert_eq!(ended(run(&rig.proxy.address(), &["-E", "0", &key, "echo", "x"])).await, refused(0, ""));
-    let shown = format!("redlock-proxy run: {key}: another client holds the lock: holder ");
+    let shown = format!("redlock-proxy run: {key}: {}: holder ", printed::HELD);
     let verbose = ended(run(&rig.proxy.address(), &["-v", &key, "echo", "x"])).await;
     assert_eq!((verbose.status, verbose.errors.starts_with(&shown)), (Some(75), true), "{verbose:?}");
     assert_eq!(ended(run(&rig.proxy.address(), &["--wait", "300ms", &key, "echo", "x"])).await, refused(75, ""));
@@ -212,7 +213,7 @@ async fn errors_name_the_problem() {
         (&address, &["x"], 64, "COMMAND"),
         ("127.0.0.1:1", &["x", "true"], 69, "cannot ask for the lock: 127.0.0.1:1: "),
         ("http://x", &["x", "true"], 64, "redis://"),
-        (&address, &["--primary", "nowhere", "x", "true"], 78, "the address has no port"),
+        (&address, &["--primary", "nowhere", "x", "true"], 78, printed::NO_PORT),
     ] {
         let ended = ended(run(proxy, words)).await;
         assert_eq!((ended.status, ended.output.as_str()), (Some(status), ""), "{words:?}: {ended:?}");

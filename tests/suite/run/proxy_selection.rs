@@ -8,6 +8,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::{Ended, another_proxy, cut_off, output, rig, run};
+use crate::common::texts::printed;
 use crate::common::{LONGEST_TTL, PROXY, Rig, granted, patient, start};
 
 async fn ran(words: &[&str], url: &str) -> Ended {
@@ -26,7 +27,7 @@ async fn all_subcommands_use_the_first_proxy_that_answers() {
         (&["locks", "--match", &key], key.as_str()),
         // Other tests leave their keys on these servers.
         (&["primaries", "--accept", "no_refill"], "PRIMARY"),
-        (&["break", "--yes", &key], "The lock is broken"),
+        (&["break", "--yes", &key], printed::BROKEN),
     ] {
         for (more, url) in [
             (&[][..], several.as_str()),

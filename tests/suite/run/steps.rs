@@ -10,6 +10,7 @@ use tokio::process::Command;
 
 use super::tree::Tools;
 use super::{Ended, ended, output, queued, rig, signal};
+use crate::common::texts::printed;
 use crate::common::{LONGEST_TTL, PROXY, granted, patient, scripted, start};
 
 /// Builds a `redlock-proxy` command with the arguments `words` that uses `proxy`.
@@ -45,14 +46,14 @@ async fn a_lock_outlives_the_process_that_took_it() {
         let key = unique_key("steps");
         let step = async |words: &[&str]| ran(&address, &[words, source].concat()).await;
         let token = quietly(&step(&["lock", &key, "--ttl", "20s", "--owner", "ci-17"]).await);
-        fails(&step(&["lock", &key]).await, 75, "another client holds the lock: ci-17/");
+        fails(&step(&["lock", &key]).await, 75, &format!("{}: ci-17/", printed::HELD));
         fails(&step(&["lock", &key, "-E", "3"]).await, 3, "expires in");
         assert_eq!(quietly(&step(&["extend", &key, &token, "--ttl", "1m"]).await), "");
         let ttl = rig.proxy.command(&["RINSPECT", &key]).await.field("ttl").expect("it is held").integer();
         assert!(ttl > 20_000, "{ttl}");
-        fails(&step(&["unlock", &key, "another"]).await, 70, "this token does not hold the lock");
+        fails(&step(&["unlock", &key, "another"]).await, 70, printed::NOT_THE_HOLDER);
         assert_eq!(quietly(&step(&["unlock", &key, &token]).await), "");
-        fails(&step(&["extend", &key, &token]).await, 70, "this token does not hold the lock");
+        fails(&step(&["extend", &key, &token]).await, 70, printed::NOT_THE_HOLDER);
         granted(&rig.proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
     }
 }
@@ -89,7 +90,7 @@ async fn run_and_lock_name_the_holder_that_they_wait_for() {
         let mut waiter = command(&rig.proxy.address(), &[words, &[&key], job].concat()).spawn().expect("it starts");
         let mut errors = BufReader::new(waiter.stderr.take().expect("it is piped")).lines();
         let line = errors.next_line().await.expect("text").expect("a line");
-        let start = format!("redlock-proxy {}: {key}: another client holds the lock: web-1 (expires in ", words[0]);
+        let start = format!("redlock-proxy {}: {key}: {}: web-1 (expires in ", words[0], printed::HELD);
         assert!(line.starts_with(&start) && line.ends_with("; waiting up to 1m"), "{line}");
         assert_eq!(rig.proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
         assert_ne!(quietly(&output(waiter).await), "");
@@ -117,14 +118,14 @@ async fn mistakes_get_the_exit_statuses_of_run() {
     for (words, status, message) in [
         (&["lock", ""][..], 64, "the lock's name is empty"),
         (&["lock", "job", "--ttl", "10ms"], 64, "at least 1s"),
-        (&["lock", "job", "--ttl", "2d"], 64, "invalid expire time"),
-        (&["extend", "job", "token", "--ttl", "2d"], 64, "invalid expire time"),
+        (&["lock", "job", "--ttl", "2d"], 64, "[MAXTTL 60000]"),
+        (&["extend", "job", "token", "--ttl", "2d"], 64, "[MAXTTL 60000]"),
         (&["lock", "job", "--take-over"], 64, "--owner"),
         (&["lock", "job", "--take-over", "--owner", ""], 64, "--owner is empty"),
         (&["lock", "job", "--take-over", "--owner", "ci", "--shared"], 64, "--shared"),
         (&["extend", "job"], 64, "the token is missing"),
         (&["unlock", "job", ""], 64, "the token is missing"),
-        (&["lock", "job", "--primary", "nowhere"], 78, "the address has no port"),
+        (&["lock", "job", "--primary", "nowhere"], 78, printed::NO_PORT),
         (&["lock", "job", "--via", "127.0.0.1:1"], 69, "127.0.0.1:1"),
         (&["unlock", "job", "token", "--via", "127.0.0.1:1", "--wait", "100ms"], 69, "127.0.0.1:1"),
     ] {
@@ -139,11 +140,11 @@ async fn a_retried_step_gets_its_own_lock_back_ahead_of_waiters() {
         let (address, key) = (proxy.address(), unique_key("steps"));
         let lock = |more: &[&str]| command(&address, &[&["lock", &key, "--ttl", "1m"], kind, more].concat());
         let first = quietly(&ended(lock(&["--owner", "ci-17", "--take-over"])).await);
-        fails(&ended(lock(&["--owner", "ci-17"])).await, 75, "holds the lock: ci-17 (");
+        fails(&ended(lock(&["--owner", "ci-17"])).await, 75, &format!("{}: ci-17 (", printed::HELD));
         let rival = lock(&["--owner", "ci-18", "--take-over", "--wait", "1m"]).spawn().expect("it starts");
         queued(proxy, &key, 1).await;
         let second = quietly(&ended(lock(&["--owner", "ci-17", "--take-over", "--wait", "1m"])).await);
-        fails(&ran(&address, &["unlock", &key, &first]).await, 70, "does not hold the lock");
+        fails(&ran(&address, &["unlock", &key, &first]).await, 70, printed::NOT_THE_HOLDER);
         quietly(&ran(&address, &["unlock", &key, &second]).await);
         assert_eq!(output(rival).await.status, Some(0));
     }

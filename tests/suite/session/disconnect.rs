@@ -7,6 +7,7 @@ use support::{ByteClient, Kind, Server, ServerOptions, Value, eventually, shared
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
+use crate::common::texts::error;
 use crate::common::{
     LONGEST_TTL, Rig, SESSION_TTL, bind, bound, counted, every_primary_holds, granted, no_primary_holds, none_bound,
     outlive, patient, quit, releasing_on_close, start,
@@ -245,7 +246,7 @@ async fn drain_leaves_session_locks_to_their_ttl() {
     rig.proxy.terminate();
     rig.proxy.wait_for_log("draining").await;
     let refused = closing.call(&["RLOCK", "another", LONGEST_TTL, "SESSION"]).await;
-    assert_eq!(refused, Value::error("ERR the proxy is shutting down"));
+    assert_eq!(refused, Value::error(error::SHUTTING_DOWN));
     quit(closing).await;
     no_primary_holds(&rig.fleet, &closes).await;
     staying.expect_closed().await;

@@ -3,11 +3,10 @@
 use support::resp::encode_command;
 use support::{Kind, Value, eventually, unique_key};
 
+use crate::common::texts::error;
 use crate::common::{
     LONGEST_TTL, Rig, SESSION_TTL, bind, counted, granted, no_primary_holds, none_bound, outlive, quit, resp3,
 };
-
-const FULL: &str = "ERR max number of session locks reached";
 
 #[apply(simulated)]
 async fn session_locks_are_limited_across_all_connections() {
@@ -21,7 +20,10 @@ async fn session_locks_are_limited_across_all_connections() {
     }
     let errors = rig.proxy.counter("errors_limit").await;
     for client in [&mut first, &mut second] {
-        assert_eq!(client.call(&["RLOCK", &keys[3], LONGEST_TTL, "SESSION"]).await, Value::error(FULL));
+        assert_eq!(
+            client.call(&["RLOCK", &keys[3], LONGEST_TTL, "SESSION"]).await,
+            Value::error(error::MAX_SESSION_LOCKS)
+        );
     }
     assert_eq!(rig.proxy.counter("errors_limit").await, errors + 2);
     assert_eq!(rig.fleet.holding(&keys[3]).await, 0, "no primary was contacted");
@@ -50,7 +52,10 @@ async fn session_locks_are_limited_per_connection() {
         for _ in 0..2 {
             bind(&mut client, &rig.fleet, &unique_key("bound"), LONGEST_TTL, &[]).await;
         }
-        assert_eq!(client.call(&["RLOCK", &unique_key("bound"), LONGEST_TTL, "SESSION"]).await, Value::error(FULL));
+        assert_eq!(
+            client.call(&["RLOCK", &unique_key("bound"), LONGEST_TTL, "SESSION"]).await,
+            Value::error(error::MAX_SESSION_LOCKS)
+        );
         // The limit also holds within one pipeline.
         assert_eq!(client.call(&["RESET"]).await, Value::simple("RESET"));
         let keys: Vec<String> = (0..4).map(|_| unique_key("bound")).collect();
@@ -58,7 +63,11 @@ async fn session_locks_are_limited_per_connection() {
             client.send(&["RLOCK", key, LONGEST_TTL, "SESSION"]).await;
         }
         let replies = client.read_replies(4).await;
-        assert_eq!(replies.iter().filter(|reply| **reply == Value::error(FULL)).count(), 2, "{replies:?}");
+        assert_eq!(
+            replies.iter().filter(|reply| **reply == Value::error(error::MAX_SESSION_LOCKS)).count(),
+            2,
+            "{replies:?}"
+        );
     }
 }
 

@@ -3,6 +3,7 @@
 
 use support::{Fleet, Kind, Proxy, ProxyOptions, Relay, eventually, unique_key};
 
+use crate::common::texts::logged;
 use crate::common::{Rig, SESSION_TTL, bind, counted, granted, occupy, outlive, patient, relays, start};
 
 /// Its first renewal leaves most of the validity.
@@ -22,7 +23,7 @@ async fn session_lock_without_records_is_lost_at_next_renewal() {
         eventually(lacking, "the last record to expire").await;
         assert_eq!(rig.fleet[1].get(&key).await.as_deref(), Some("somebody else"));
         assert_eq!(rig.proxy.counter("session_locks").await, 0);
-        let line = rig.proxy.wait_for_log("session lock lost").await;
+        let line = rig.proxy.wait_for_log(logged::SESSION_LOCK_LOST).await;
         assert!(line.contains(&key) && !rig.proxy.log().contains(&lock.token), "{line}");
     }
 }

@@ -2,6 +2,7 @@
 
 use support::{Kind, Value, eventually, unique_key};
 
+use crate::common::texts::error;
 use crate::common::{
     LONGEST_TTL, Rig, SESSION_TTL, bind, bound, counted, every_primary_holds, granted, no_primary_holds, none_bound,
     outlive, quit, resp3,
@@ -68,7 +69,7 @@ async fn rmlock_session_locks_end_with_their_connection() {
     let mut client = rig.proxy.connect().await;
     let first = granted(&client.call(&["RMLOCK", "2", &keys[0], &keys[1], LONGEST_TTL, "SESSION"]).await);
     let full = client.call(&["RMLOCK", "2", &keys[2], &keys[3], LONGEST_TTL, "SESSION"]).await;
-    assert_eq!(full, Value::error("ERR max number of session locks reached"));
+    assert_eq!(full, Value::error(error::MAX_SESSION_LOCKS));
     assert_eq!(rig.fleet.holding(&keys[2]).await, 0);
     assert_eq!(client.call(&["RUNLOCK", &keys[0], &first.token]).await, Value::Integer(1));
     granted(&client.call(&["RMLOCK", "2", &keys[2], &keys[3], LONGEST_TTL, "SESSION"]).await);

@@ -9,6 +9,7 @@ use support::{
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
+use crate::common::texts::{error, reason};
 use crate::common::{LONGEST_TTL, PROXY, outlive, patient, start};
 
 const CLIENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suite/clients");
@@ -116,7 +117,7 @@ async fn a_slow_reader_gets_no_stale_validity_over_tls() {
     outlive(&fleet[0], TTL).await;
     input.write_all(b"\n").await.expect("it reads");
     let reply = lines.next_line().await.expect("text").unwrap_or_default();
-    assert!(reply.starts_with("-NOQUORUM") && reply.contains("answered too late"), "{reply}");
+    assert!(reply.starts_with("-NOQUORUM") && reply.contains(reason::TOO_LATE), "{reply}");
     assert_eq!(proxy.counter("rlock_too_late").await, 1);
     assert_eq!(proxy.command(&["RUNLOCK", &key, "none"]).await, Value::Integer(0));
 }
@@ -134,5 +135,5 @@ async fn sighup_reads_certificates_again() {
     proxy.wait_for_log("certificates reloaded").await;
     let reply =
         redis_cli(port, &["--cacert", &successor.ca_file()], &["RLOCK", &unique_key("renewed"), "nonsense"]).await;
-    assert!(reply.contains("ERR value is not an integer"), "{reply}");
+    assert!(reply.contains(error::NOT_AN_INTEGER), "{reply}");
 }

@@ -4,6 +4,7 @@ use support::{Authority, Identity, Kind, Proxy, ProxyOptions, TlsPort, eventuall
 
 use super::clients::{proxy, redis_cli};
 use super::{address, local, server};
+use crate::common::texts::reason;
 use crate::common::{PROXY, patient, start};
 
 /// Creates an X.509 version 1 certificate. Since OpenSSL 3.2, that requires `-x509v1`.
@@ -39,12 +40,12 @@ async fn tls_hints_are_logged_for_primaries_and_upstream() {
     for (address, help) in [
         (address(&server, &format!("ca_file={ca}")), "has no subjectAltName: sign it again with one for 127.0.0.1"),
         (server.tls_address(), needs_tls),
-        (format!("rediss://{}?ca_file={ca}", server.address()), "write redis://"),
+        (format!("rediss://{}?ca_file={ca}", server.address()), reason::USE_PLAINTEXT),
     ] {
         for options in [ProxyOptions::new([&address]), ProxyOptions::new::<&str>([]).set("upstream", &address)] {
             let proxy = Proxy::start(PROXY, options.set("connect_timeout_ms", 3_000)).await;
             // Dragonfly may close instead, as a full server does, which is no reason to advise giving up TLS.
-            let may_close = server.kind() == Kind::Dragonfly && help == "write redis://";
+            let may_close = server.kind() == Kind::Dragonfly && help == reason::USE_PLAINTEXT;
             let has_hint = |log: String| log.contains(help) || (may_close && log.contains("or does not use TLS"));
             eventually(async || has_hint(proxy.log()), format_args!("the log to say {help:?}")).await;
         }

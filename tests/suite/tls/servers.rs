@@ -3,6 +3,7 @@
 use support::{Authority, ByteClient, Kind, Proxy, Sentinel, TlsPort, Value, eventually, shared, unique_key};
 
 use super::{PASSWORD, address, local, server, three};
+use crate::common::texts::{logged, reason};
 use crate::common::{LONGEST_TTL, PROXY, granted, patient, reasons, start, voters};
 
 #[tokio::test]
@@ -48,7 +49,7 @@ async fn certificate_for_the_upstream_serves_no_anonymous_client() {
     }
 
     let proxy = Proxy::start(PROXY, options.refuses_anonymous()).await;
-    proxy.wait_for_log("the upstream is reachable").await;
+    proxy.wait_for_log(logged::UPSTREAM_REACHABLE).await;
     let reply = proxy.command(&["GET", "data"]).await;
     assert!(reply.is_error_with("DENIED") && format!("{reply:?}").contains("auth.allow_anonymous"), "{reply:?}");
 }
@@ -130,8 +131,8 @@ async fn a_full_primary_is_not_taken_for_one_without_tls() {
     let proxy = Proxy::start(PROXY, patient([address(&full, &format!("ca_file={}", authority.ca_file()))])).await;
     let (_, reasons) = reasons(&proxy.command(&["RLOCK", "job", "30000", "WAIT", "500"]).await);
     let reason = &reasons[0].1;
-    assert!(reason.contains("maxclients") || reason.contains("too many clients"), "{reason}");
-    assert!(!proxy.log().contains("write redis://"), "{}", proxy.log());
+    assert!(reason.contains("maxclients") || reason.contains(reason::TOO_MANY_CLIENTS), "{reason}");
+    assert!(!proxy.log().contains(reason::USE_PLAINTEXT), "{}", proxy.log());
 
     assert_eq!(occupant.call(&["CONFIG", "SET", "maxclients", "100"]).await, Value::ok());
     voters(&proxy, 1).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use support::{Action, ByteClient, Direction, Fault, Kind, Relay, ScriptedNode, Server, eventually, unique_key};
 
+use crate::common::texts::reason;
 use crate::common::{
     LONGEST_TTL, Rig, no_primary_holds, on_acquire, patient, primary_field, reasons, scripted, start, take_with_retries,
 };
@@ -23,7 +24,7 @@ async fn a_record_whose_reply_was_lost_is_deleted_too() {
         let key = unique_key("trap26");
         let mut client = set_without_an_answer(&rig, &key).await;
         let (_, reasons) = reasons(&client.read_reply().await);
-        assert!(reasons.iter().all(|(_, reason)| reason == "timed out after 300 ms"), "{reasons:?}");
+        assert!(reasons.iter().all(|(_, reason)| *reason == reason::timed_out(300)), "{reasons:?}");
         // Only the replies are dropped, so the withdrawals arrive.
         no_primary_holds(&rig.fleet, &key).await;
         heal(&rig).await;
@@ -69,7 +70,7 @@ async fn late_set_is_undone_by_the_withdrawal_after_it() {
         let key = unique_key("trap27");
         rig.relays[..2].iter().for_each(|relay| relay.set(Direction::ToServer, Fault::Hold));
         let (_, reasons) = reasons(&rig.proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
-        assert!(reasons.iter().all(|(_, reason)| reason == "timed out after 300 ms"), "{reasons:?}");
+        assert!(reasons.iter().all(|(_, reason)| *reason == reason::timed_out(300)), "{reasons:?}");
         rig.relays[..2].iter().for_each(|relay| relay.set(Direction::ToServer, Fault::Forward));
         rig.settled().await;
         assert_eq!(rig.fleet.holding(&key).await, 0);

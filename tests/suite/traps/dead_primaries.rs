@@ -5,6 +5,7 @@ use std::time::Duration;
 use support::{Action, Fault, Feature, Fleet, Kind, Proxy, Relay, ScriptedNode, Server, ServerOptions, Value};
 use support::{Direction, eventually, unique_key};
 
+use crate::common::texts::{error, reason};
 use crate::common::{
     LONGEST_TTL, PROXY, Rig, SESSION_TTL, every_primary_holds, granted, no_primary_holds, on_acquire, patient, reasons,
     scripted, start, timed, voters,
@@ -93,7 +94,7 @@ async fn an_error_of_any_one_primary_ends_no_round() {
         let second = (failing + 1) % 3;
         on_acquire(&nodes[second], Action::error("ERR no luck here either"));
         let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
+        assert_eq!(head, error::no_quorum(1, 3, 2));
         let reason = |index: usize| reasons.iter().find(|(address, _)| *address == nodes[index].address());
         assert_eq!(reason(failing).map(|(_, words)| words.as_str()), Some("ERR no such luck"));
         assert_eq!(reason(second).map(|(_, words)| words.as_str()), Some("ERR no luck here either"));
@@ -139,14 +140,8 @@ async fn primary_out_of_memory_is_no_holder() {
             rig.fleet[full].config_set("maxmemory", "1").await;
         }
         let reply = rig.proxy.command(&["RLOCK", &unique_key("trap25"), LONGEST_TTL]).await;
-        assert_eq!(
-            reply,
-            Value::error(format!(
-                "NOQUORUM 1 of 3 primaries voted, 2 needed: {} out of memory; {} out of memory",
-                rig.address(0),
-                rig.address(1)
-            ))
-        );
+        let full = [0, 1].map(|node| (rig.address(node), reason::OUT_OF_MEMORY.to_owned()));
+        assert_eq!(reasons(&reply), (error::no_quorum(1, 3, 2), full.to_vec()));
         // Extending and releasing need no memory.
         assert!(rig.proxy.command(&["REXTEND", &held, &token, LONGEST_TTL]).await.integer() > 50_000);
         assert_eq!(rig.proxy.command(&["RUNLOCK", &held, &token]).await, Value::Integer(1));
@@ -195,7 +190,7 @@ async fn locks_are_released_on_primaries_out_of_memory() {
         assert!(proxy.command(&["REXTEND", &key, "token", LONGEST_TTL]).await.integer() > 50_000);
         assert_eq!(proxy.command(&["RUNLOCK", &key, "token"]).await, Value::Integer(1));
         let (_, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
-        assert!(reasons.iter().all(|(_, reason)| reason == "out of memory"), "{reasons:?}");
+        assert!(reasons.iter().all(|(_, reason)| reason == reason::OUT_OF_MEMORY), "{reasons:?}");
     }
 }
 
@@ -212,11 +207,11 @@ async fn primary_with_too_many_clients_is_no_holder() {
         let proxy = Proxy::start(PROXY, patient(addresses).set("quorum", 3)).await;
         voters(&proxy, 2).await;
         let key = unique_key("trap25");
-        let expected = (full.address(), "too many clients".to_owned());
+        let expected = (full.address(), reason::TOO_MANY_CLIENTS.to_owned());
         // A server that closes immediately may reset the connection before the proxy has read its error.
         let is_named = async || {
             let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
-            head == "NOQUORUM 2 of 3 primaries voted, 3 needed" && reasons[0] == expected
+            head == error::no_quorum(2, 3, 3) && reasons[0] == expected
         };
         eventually(is_named, "the reason").await;
         no_primary_holds(servers, &key).await;

@@ -1,11 +1,9 @@
-//! Hazards on the primaries: flushed scripts, keys of other types, demotion to a replica, one server under two
-//! addresses, and eviction.
+//! Hazards on the primaries: flushed scripts, keys of other types, demotion to a replica, and eviction.
 
-use support::{ByteClient, Feature, Fleet, Kind, Proxy, Relay, Server, ServerOptions, Value, eventually, unique_key};
+use support::{ByteClient, Feature, Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually, unique_key};
 
-use crate::common::{
-    LONGEST_TTL, PROXY, Rig, granted, no_primary_holds, patient, primary_field, reasons, start, voters,
-};
+use crate::common::texts::{error, logged};
+use crate::common::{LONGEST_TTL, PROXY, Rig, granted, patient, primary_field, reasons, start, voters};
 
 /// Regression test for a bug in another lock library: scripts failed with `NOSCRIPT` after `SCRIPT FLUSH`.
 #[tokio::test]
@@ -125,7 +123,7 @@ async fn replica_does_not_vote_until_it_is_a_primary_again() {
             [&["RLOCK", &key, LONGEST_TTL][..], &["REXTEND", &key, "token", LONGEST_TTL], &["RUNLOCK", &key, "token"]]
         {
             let (head, reasons) = reasons(&rig.proxy.command(command).await);
-            assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed", "{command:?}");
+            assert_eq!(head, error::no_quorum(1, 3, 2), "{command:?}");
             assert_eq!(reasons, [0, 1].map(|index| (rig.address(index), "a replica".to_owned())), "{command:?}");
         }
         eventually(async || !rig.fleet[2].exists(&key).await, "nothing to be left").await;
@@ -154,44 +152,12 @@ async fn a_primary_that_is_a_replica_from_the_start_does_not_vote() {
         )
         .await;
         voters(&proxy, 2).await;
-        let expected =
-            Value::error(format!("NOQUORUM 2 of 3 primaries voted, 3 needed: {} a replica", servers[0].address()));
+        let expected = Value::error(format!("{}: {} a replica", error::no_quorum(2, 3, 3), servers[0].address()));
         eventually(
             async || proxy.command(&["RLOCK", &unique_key("trap42"), LONGEST_TTL]).await == expected,
             "the proxy to have seen all three",
         )
         .await;
-    }
-}
-
-/// Regression test for a bug in another lock library: one server that was configured under two addresses counted twice
-/// towards the quorum.
-#[tokio::test]
-async fn server_under_two_addresses_votes_once() {
-    for &kind in Kind::all() {
-        let servers = Rig::shared(kind, 3).await.fleet;
-        let relays = [&servers[0], &servers[0], &servers[1]].map(|server| Relay::start(server.address()));
-        let proxy = Proxy::start(PROXY, patient(relays.iter().map(Relay::address)).set("probe_interval_ms", 100)).await;
-        voters(&proxy, 2).await;
-        let state = async |index: usize| primary_field(&proxy, index, "state").await;
-        let seen = async || state(0).await == "duplicate" || state(1).await == "duplicate";
-        eventually(seen, "the proxy to find the duplicate").await;
-        let duplicate = usize::from(state(0).await != "duplicate");
-        let first = 1 - duplicate;
-        assert_eq!((state(first).await.as_str(), state(2).await.as_str()), ("up", "up"));
-        let key = unique_key("trap43");
-        let token = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await).token;
-        assert_eq!(proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
-
-        // Without the third primary, only one distinct server remains, which is not a majority of three.
-        relays[2].refuse();
-        relays[2].reset();
-        eventually(async || state(2).await == "down", "the third primary to be down").await;
-        let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
-        assert_eq!(head, "NOQUORUM 1 of 3 primaries voted, 2 needed");
-        let expected = (relays[duplicate].address(), format!("duplicate of {}", relays[first].address()));
-        assert_eq!(reasons[0], expected, "{reasons:?}");
-        no_primary_holds(servers, &key).await;
     }
 }
 
@@ -211,10 +177,10 @@ async fn a_primary_that_may_evict_keys_is_warned_of_and_votes() {
             Server::start(others, evicting("0", "allkeys-lru")).await,
         ];
         let proxy = start(patient(servers.iter().map(Server::address)).set("quorum", 3)).await;
-        let warning = proxy.wait_for_log("may evict keys").await;
+        let warning = proxy.wait_for_log(logged::MAY_EVICT).await;
         assert!(warning.contains("WARN") && warning.contains(kind.eviction_policy()), "{warning}");
         assert!(warning.contains(&servers[0].address()), "{warning}");
-        assert_eq!(proxy.log().matches("may evict keys").count(), 1, "the others evict nothing:\n{}", proxy.log());
+        assert_eq!(proxy.log().matches(logged::MAY_EVICT).count(), 1, "the others evict nothing:\n{}", proxy.log());
         granted(&proxy.command(&["RLOCK", &unique_key("trap44"), LONGEST_TTL]).await);
     }
 }

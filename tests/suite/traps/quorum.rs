@@ -5,12 +5,15 @@ use std::fs;
 use std::process::{Command, Output};
 use tokio::time::Instant;
 
-use support::{Action, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, ScriptedNode, Value, unique_key};
+use support::{
+    Action, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, ScriptedNode, Value, eventually, unique_key,
+};
 use tempfile::TempDir;
 
+use crate::common::texts::error;
 use crate::common::{
     LONGEST_TTL, PROMPT, PROXY, Rig, SharedRig, every_primary_holds, every_rig, granted, no_primary_holds, occupy,
-    patient, start, take, voters,
+    patient, primary_field, reasons, start, take, voters,
 };
 
 /// Regression test for a bug in another lock library: with an even number of primaries, a tied vote was never resolved.
@@ -200,7 +203,7 @@ async fn two_of_five_are_no_quorum_however_long_the_others_are_gone() {
                 &["RUNLOCK", key, &lock.token],
             ] {
                 let reply = client.call(command).await;
-                assert!(reply.is_error_with("NOQUORUM 2 of 5 primaries voted, 3 needed: "), "{command:?}: {reply:?}");
+                assert!(reply.is_error_with(&format!("{}: ", error::no_quorum(2, 5, 3))), "{command:?}: {reply:?}");
                 for relay in &rig.relays[2..] {
                     assert!(reply.text().contains(&relay.address()), "{reply:?}");
                 }
@@ -229,7 +232,7 @@ async fn two_of_five_are_no_quorum_when_the_others_never_came() {
         voters(&proxy, 2).await;
         let key = &unique_key("trap17");
         let reply = proxy.command(&["RLOCK", key, LONGEST_TTL]).await;
-        assert!(reply.is_error_with("NOQUORUM 2 of 5 primaries voted, 3 needed: "), "{reply:?}");
+        assert!(reply.is_error_with(&format!("{}: ", error::no_quorum(2, 5, 3))), "{reply:?}");
         no_primary_holds(fleet, key).await;
     }
 }
@@ -391,5 +394,36 @@ async fn primaries_whose_records_expire_milliseconds_apart_agree() {
         every_primary_holds(rig.fleet, key, &lock.token).await;
         assert_eq!(client.call(&["RUNLOCK", key, &lock.token]).await, Value::Integer(1));
         no_primary_holds(rig.fleet, key).await;
+    }
+}
+
+/// Regression test for a bug in another lock library: one server that was configured under two addresses counted twice
+/// towards the quorum.
+#[tokio::test]
+async fn server_under_two_addresses_votes_once() {
+    for &kind in Kind::all() {
+        let servers = Rig::shared(kind, 3).await.fleet;
+        let relays = [&servers[0], &servers[0], &servers[1]].map(|server| Relay::start(server.address()));
+        let proxy = Proxy::start(PROXY, patient(relays.iter().map(Relay::address)).set("probe_interval_ms", 100)).await;
+        voters(&proxy, 2).await;
+        let state = async |index: usize| primary_field(&proxy, index, "state").await;
+        let seen = async || state(0).await == "duplicate" || state(1).await == "duplicate";
+        eventually(seen, "the proxy to find the duplicate").await;
+        let duplicate = usize::from(state(0).await != "duplicate");
+        let first = 1 - duplicate;
+        assert_eq!((state(first).await.as_str(), state(2).await.as_str()), ("up", "up"));
+        let key = unique_key("trap43");
+        let token = granted(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await).token;
+        assert_eq!(proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
+
+        // Without the third primary, only one distinct server remains, which is not a majority of three.
+        relays[2].refuse();
+        relays[2].reset();
+        eventually(async || state(2).await == "down", "the third primary to be down").await;
+        let (head, reasons) = reasons(&proxy.command(&["RLOCK", &key, LONGEST_TTL]).await);
+        assert_eq!(head, error::no_quorum(1, 3, 2));
+        let expected = (relays[duplicate].address(), format!("duplicate of {}", relays[first].address()));
+        assert_eq!(reasons[0], expected, "{reasons:?}");
+        no_primary_holds(servers, &key).await;
     }
 }

@@ -9,9 +9,10 @@ use tokio::time::Instant;
 
 use support::{ByteClient, Direction, Fault, Fleet, Kind, Proxy, ScriptedNode, Server, Value, eventually, unique_key};
 
+use crate::common::texts::{error, reason};
 use crate::common::{
-    LONGEST_TTL, RAISE_MAX_TTL, Rig, a_quorum_holds, drift, every_primary_holds, every_rig, granted, no_primary_holds,
-    occupy, outlive, patient, reasons, settled, start, take, three_and_five,
+    LONGEST_TTL, Rig, a_quorum_holds, drift, every_primary_holds, every_rig, granted, no_primary_holds, occupy,
+    outlive, patient, reasons, settled, start, take, three_and_five,
 };
 
 /// A lock that no client holds or can get, because each primary stores a different rival's token. A series of
@@ -72,7 +73,7 @@ async fn grant_stuck_for_longer_than_its_ttl_is_withdrawn() {
 
         client.read_replies(Contested::REQUESTS).await;
         let late = client.read_reply().await;
-        assert!(late.is_error_with("NOQUORUM") && late.text().contains("answered too late"), "{late:?}");
+        assert!(late.is_error_with("NOQUORUM") && late.text().contains(reason::TOO_LATE), "{late:?}");
         no_primary_holds(fleet, key).await;
         assert_eq!(proxy.counter("rlock_too_late").await, 1);
     }
@@ -99,7 +100,7 @@ async fn replies_read_after_a_suspend_are_too_late() {
         rig.proxy.resume();
         let (head, why) = reasons(&client.read_reply().await);
         assert!(head.starts_with("NOQUORUM 0 of "), "{head}");
-        assert!(why.iter().all(|(_, reason)| reason == "timed out after 1500 ms"), "{why:?}");
+        assert!(why.iter().all(|(_, reason)| *reason == reason::timed_out(1500)), "{why:?}");
     }
 }
 
@@ -115,7 +116,7 @@ async fn grants_that_arrive_after_the_ttl_are_no_lock() {
         let mut client = rig.proxy.connect().await;
         let key = &unique_key("trap8");
         let late = client.call(&["RLOCK", key, "500"]).await;
-        assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 493 ms"), "{late:?}");
+        assert!(late.is_error_with("NOQUORUM") && late.text().contains(&reason::timed_out(493)), "{late:?}");
 
         // The late grants change nothing: the client gets no further reply, and can acquire the lock by asking again.
         rig.settled().await;
@@ -174,7 +175,7 @@ async fn extension_stuck_for_longer_than_its_ttl_is_noquorum() {
 
         client.read_replies(Contested::REQUESTS).await;
         let late = client.read_reply().await;
-        assert!(late.is_error_with("NOQUORUM") && late.text().contains("answered too late"), "{late:?}");
+        assert!(late.is_error_with("NOQUORUM") && late.text().contains(reason::TOO_LATE), "{late:?}");
         // The previously reported validity still holds.
         settled(&proxy).await;
         every_primary_holds(fleet, key, &lock.token).await;
@@ -195,7 +196,7 @@ async fn extension_slower_than_its_ttl_is_noquorum_and_harmless() {
             relay.set(Direction::ToClient, Fault::latency(Duration::from_millis(700)));
         }
         let late = client.call(&["REXTEND", key, &lock.token, "500"]).await;
-        assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 250 ms"), "{late:?}");
+        assert!(late.is_error_with("NOQUORUM") && late.text().contains(&reason::timed_out(250)), "{late:?}");
         rig.settled().await;
         for relay in &rig.relays {
             relay.heal();
@@ -221,9 +222,8 @@ async fn ttl_without_validity_after_drift_is_refused() {
             for (verb, command) in [("rlock", &["RLOCK", "job"][..]), ("rextend", &["REXTEND", "job", "token"])] {
                 let refused = client.call(&[command, &[&ttl]].concat()).await;
                 let is_too_long = ttl.parse().is_ok_and(|ttl: i64| ttl > 60_000);
-                let advice = if is_too_long { &format!("{RAISE_MAX_TTL} [MAXTTL 60000]") } else { "" };
-                let expected = format!("ERR invalid expire time in '{verb}' command: {smallest} to 60000 milliseconds");
-                assert_eq!(refused, Value::error(expected + advice), "{ttl}");
+                let expected = if is_too_long { error::above_max_ttl } else { error::invalid_ttl };
+                assert_eq!(refused, Value::error(expected(verb, smallest, 60_000)), "{ttl}");
             }
         }
         settled(&proxy).await;
@@ -321,7 +321,7 @@ async fn lock_given_up_as_too_slow_is_withdrawn_at_once() {
             let key = &unique_key("trap14");
             let mut client = rig.proxy.connect().await;
             let late = client.call(&["RLOCK", key, LONGEST_TTL]).await;
-            assert!(late.is_error_with("NOQUORUM") && late.text().contains("timed out after 100 ms"), "{late:?}");
+            assert!(late.is_error_with("NOQUORUM") && late.text().contains(&reason::timed_out(100)), "{late:?}");
             // The withdrawal does not wait for the primaries' replies.
             no_primary_holds(rig.fleet, key).await;
             for relay in &rig.relays {

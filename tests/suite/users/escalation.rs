@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::common::granted;
-
-const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
+use crate::common::texts::error;
 
 #[tokio::test]
 async fn reset_leaves_no_user_and_no_rights() {
@@ -15,14 +14,14 @@ async fn reset_leaves_no_user_and_no_rights() {
         let replies = pipeline(&mut client, lines).await;
         granted(&replies[2]);
         for index in [0, 4, 5, 6, 7] {
-            assert_eq!(replies[index], Value::error(NO_AUTH), "{mode:?}: {replies:?}");
+            assert_eq!(replies[index], Value::error(error::NO_AUTH), "{mode:?}: {replies:?}");
         }
         if mode == Mode::Relaying {
             // RESET also ends a transaction, together with the lock commands that it has queued.
             let lines = "AUTH red hidden; MULTI; SET lock:red:refused v PX 60000; RESET; EXEC; GET lock:red:a; \
                          AUTH blue hidden; EXEC";
             let replies = pipeline(&mut client, lines).await;
-            assert_eq!(replies[4..6], [Value::error(NO_AUTH), Value::error(NO_AUTH)]);
+            assert_eq!(replies[4..6], [Value::error(error::NO_AUTH), Value::error(error::NO_AUTH)]);
             assert!(replies[7].is_error(), "{replies:?}");
         }
         site.assert_no_keys("*refused*").await;
@@ -105,7 +104,7 @@ async fn transaction_with_a_refused_command_runs_nothing() {
         format!("WATCH lock:red:refused; MULTI; {own}; AUTH blue hidden; EXEC"),
     ] {
         let replies = pipeline(&mut site.log_in("red").await, &lines).await;
-        assert_eq!(replies.last(), Some(&Value::error(ABORTED)), "{lines}: {replies:?}");
+        assert_eq!(replies.last(), Some(&Value::error(error::DISCARDED)), "{lines}: {replies:?}");
     }
     // A watch does not carry the previous user's right over to the next.
     let lines = "WATCH lock:red:refused; AUTH blue hidden; GET lock:red:refused; MULTI; PUBLISH news x; EXEC";

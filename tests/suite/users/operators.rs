@@ -3,6 +3,7 @@
 use support::run_program;
 
 use super::*;
+use crate::common::texts::{error, printed};
 use crate::common::{PROXY, every_primary_holds, granted};
 
 /// Runs a subcommand with `user` in the proxy's URL. Returns whether it succeeded, and all of its output.
@@ -18,19 +19,19 @@ async fn tools_act_and_are_logged_as_the_user_in_their_url() {
     let token = granted(&call(&mut site.log_in("red").await, "RLOCK lock:red:job 60000").await).token;
     every_primary_holds(&site.primaries, "lock:red:job", &token).await;
     for (user, arguments, succeeds, shown) in [
-        ("red", &["break", "lock:red:job", "--yes"][..], false, "NOPERM User red has no permissions to break"),
+        ("red", &["break", "lock:red:job", "--yes"][..], false, error::no_permission("red", "break").as_str()),
         ("red", &["ping", "--ready"], true, "PONG"),
         ("nobody", &["ping", "--ready"], false, "WRONGPASS"),
         ("red", &["locks"], true, "lock:red:job"),
-        ("blue", &["locks"], true, "No lock is held."),
-        ("ops", &["break", "lock:red:job", "--yes"], true, "The lock is broken."),
+        ("blue", &["locks"], true, printed::NO_LOCKS),
+        ("ops", &["break", "lock:red:job", "--yes"], true, printed::BROKEN),
         ("red", &["primaries"], true, "up"),
-        ("red", &["primaries", "apply"], false, "NOPERM User red"),
+        ("red", &["primaries", "apply"], false, &error::no_permission("red", "")),
         ("ops", &["primaries", "apply"], true, ""),
-        ("red", &["primaries", "begin", "--yes"], false, "NOPERM User red"),
+        ("red", &["primaries", "begin", "--yes"], false, &error::no_permission("red", "")),
         ("ops", &["primaries", "begin", "--yes"], false, ""),
         ("red", &["run", "lock:red:cron", "--", "echo", "it ran"], true, "it ran"),
-        ("blue", &["run", "lock:red:cron", "--", "echo", "it ran"], false, "NOPERM User blue"),
+        ("blue", &["run", "lock:red:cron", "--", "echo", "it ran"], false, &error::no_permission("blue", "")),
     ] {
         let (succeeded, output) = tool(&site, user, arguments).await;
         assert!(succeeded == succeeds && output.contains(shown), "{user} {arguments:?}: {output}");
@@ -67,7 +68,7 @@ async fn upstream_sees_only_the_user_in_its_address() {
     let lines = "GET data:a; AUTH red upstream; AUTH red hidden; ACL WHOAMI; SET data:a v; SET other v; \
                  RESET; HELLO 3 AUTH blue hidden; ACL WHOAMI; GET data:a";
     let replies = pipeline(&mut site.connect().await, lines).await;
-    assert_eq!(replies[0], Value::error(NO_AUTH));
+    assert_eq!(replies[0], Value::error(error::NO_AUTH));
     assert!(replies[1].is_error_with("WRONGPASS") && replies[5].is_error_with("NOPERM"), "{replies:?}");
     assert_eq!(replies[2..5], [Value::ok(), Value::bulk("app"), Value::ok()]);
     assert_eq!(replies[8..], [Value::bulk("app"), Value::bulk("v")]);

@@ -1,6 +1,7 @@
 //! A reload applies changed users to the connections that are already open.
 
 use super::*;
+use crate::common::texts::error;
 use crate::common::{SESSION_TTL, bind, bound, granted, no_primary_holds};
 
 /// Returns a configuration file in which the user `red` has these fields besides its name.
@@ -16,7 +17,7 @@ async fn removed_user_is_disconnected_and_its_locks_expire() {
         let (mut idle, mut holder) = (site.log_in("red").await, site.log_in("red").await);
         let (mut waiter, mut blue) = (site.log_in("red").await, site.log_in("blue").await);
         let mut unauthenticated = site.connect().await;
-        assert_eq!(call(&mut unauthenticated, "PING").await, Value::error(NO_AUTH));
+        assert_eq!(call(&mut unauthenticated, "PING").await, Value::error(error::NO_AUTH));
         bind(&mut blue, &site.primaries, "lock:blue:job", "60000", &[]).await;
         bind(&mut holder, &site.primaries, "lock:red:short", SESSION_TTL, &[]).await;
         let token = bind(&mut holder, &site.primaries, "lock:red:long", "60000", &[]).await.token;
@@ -104,7 +105,7 @@ async fn users_can_be_introduced_and_removed_by_reloads() {
         anonymous.expect_closed().await;
         granted(&call(&mut blue, "RLOCK lock:blue:a 60000").await);
         let replies = pipeline(&mut site.connect().await, "RLOCKS; AUTH root; RLOCK anything 60000").await;
-        assert_eq!(replies[0], Value::error(NO_AUTH));
+        assert_eq!(replies[0], Value::error(error::NO_AUTH));
         granted(&replies[2]);
 
         assert!(site.reload("users: []\n").await.contains("every client that can connect has every right"));

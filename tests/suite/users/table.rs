@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use redlock_proxy::command::table::{self, Action};
 
 use super::*;
+use crate::common::texts::error;
 use crate::common::{every_primary_holds, granted};
 
 /// What a user needs for a request.
@@ -131,7 +132,7 @@ async fn check_row(client: &mut ByteClient, user: &str, id: &str, lines: &str, n
                 *error == denied(user, right, &key) || (!user.contains(right) && *error == denied(user, right, &own))
             }
             (Needs::ForCommand(_, name), Some(error)) if !is_allowed => {
-                *error == Value::error(format!("NOPERM User {user} has no permissions to run the '{name}' command"))
+                *error == Value::error(error::no_permission(user, &format!("run the '{name}' command")))
             }
             _ => false,
         };

@@ -8,6 +8,7 @@ use support::{ByteClient, Kind, Value, eventually, shared, unique_key};
 use tokio::process::Command;
 
 use super::{Held, LONG, Pair, Watch, queued, release};
+use crate::common::texts::error;
 use crate::common::{LONGEST_TTL, Lock, granted, outlive, patient, start};
 
 #[apply(simulated)]
@@ -23,7 +24,7 @@ async fn disconnected_waiter_leaves_the_queue_at_once() {
             client.shutdown_write().await;
             // The reply is an error and not null, since the lock might still have been granted before the timeout.
             let shown = client.read_reply().await;
-            assert_eq!(shown, Value::error("ERR nobody waits for a client whose stream has ended"));
+            assert_eq!(shown, Value::error(error::STREAM_ENDED));
             assert_eq!(client.read_reply().await, Value::simple("PONG"));
             client.expect_eof().await;
             watch.until("wait_abandoned", left).await;
@@ -142,7 +143,7 @@ async fn waiter_limits_are_enforced() {
     let _first = queued(&proxy, &mut watch, 0, &one, &[]).await;
     let second = queued(&proxy, &mut watch, 1, &one, &[]).await;
 
-    let full = Value::error("ERR max number of waiters reached");
+    let full = Value::error(error::MAX_WAITERS);
     let mut client = proxy.connect().await;
     assert_eq!(client.call(&["RLOCK", &one, LONGEST_TTL, "WAIT", LONG]).await, full);
     let _third = queued(&proxy, &mut watch, 2, &other, &[]).await;
@@ -174,7 +175,7 @@ async fn shutdown_ends_every_wait() {
     clients[0].send(&["RUNLOCK", &key, "no such token"]).await;
     proxy.terminate();
     for client in &mut clients {
-        assert_eq!(client.read_reply().await, Value::error("ERR the proxy is shutting down"));
+        assert_eq!(client.read_reply().await, Value::error(error::SHUTTING_DOWN));
     }
     assert_eq!(clients[0].read_reply().await, Value::Integer(0), "releases still work");
     release(&mut holder, &key, &lock).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use support::{Action, Direction, Fault, Kind, Proxy, ScriptedNode, Value, eventually, unique_key};
 
 use super::{LONG, Pair, Watch, queued, release};
+use crate::common::texts::reason;
 use crate::common::{LONGEST_TTL, Lock, Rig, granted, on_acquire, patient, reasons, scripted, start};
 
 /// Starts a proxy in front of three mock primaries on which another client holds `key`.
@@ -70,7 +71,7 @@ async fn rlock_without_wait_gets_the_queues_noquorum() {
     let _waiting = queued(&proxy, &mut watch, 0, "job", &[]).await;
     let newcomer = proxy.command(&["RLOCK", "job", LONGEST_TTL]).await;
     let shown = reasons(&newcomer).1;
-    assert_eq!(shown.iter().filter(|(_, reason)| reason == "out of memory").count(), 2, "{newcomer:?}");
+    assert_eq!(shown.iter().filter(|(_, reason)| reason == reason::OUT_OF_MEMORY).count(), 2, "{newcomer:?}");
 }
 
 #[apply(simulated)]

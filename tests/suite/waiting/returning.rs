@@ -3,6 +3,7 @@
 use support::{ByteClient, Kind, Value, shared, unique_key};
 
 use super::{Held, LONG, Pair, Watch, queued, release};
+use crate::common::texts::error;
 use crate::common::{LONGEST_TTL, granted, patient, start};
 
 #[apply(simulated)]
@@ -90,7 +91,7 @@ async fn returning_waiter_is_subject_to_the_waiter_limit() {
     watch.until("waiters", 1).await;
     let third = queued(&proxy, &mut watch, 1, &key, &[]).await;
     let mut client = proxy.connect().await;
-    assert_eq!(client.call(&ask).await, Value::error("ERR max number of waiters reached"));
+    assert_eq!(client.call(&ask).await, Value::error(error::MAX_WAITERS));
     drop(third);
     watch.until("waiters", 1).await;
     client.send(&ask).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use support::{Feature, Kind, Proxy, Server, ServerOptions, Value, eventually, shared, unique_key};
 
 use super::{LONG, Watch, queued, release};
+use crate::common::texts::error;
 use crate::common::{LONGEST_TTL, Lock, granted, patient, start};
 
 /// Starts an upstream for this test alone, and a proxy that uses it together with the primaries that all tests share.
@@ -48,7 +49,7 @@ async fn disconnect_is_seen_during_a_wait() {
     let mut half_closed = queued(&proxy, &mut watch, 0, &key, &[]).await;
     half_closed.send(&["SET", &data, "behind"]).await;
     half_closed.shutdown_write().await;
-    assert!(half_closed.read_reply().await.is_error_with("ERR nobody waits"));
+    assert!(half_closed.read_reply().await.is_error_with(error::STREAM_ENDED));
     // Commands sent before the half-close still run, whatever the outcome of the RLOCK.
     assert_eq!(half_closed.read_reply().await, Value::ok());
     half_closed.expect_eof().await;
@@ -97,12 +98,12 @@ async fn no_wait_inside_a_transaction_or_subscription() {
 
         let mut client = proxy.connect().await;
         assert_eq!(client.call(&["MULTI"]).await, Value::ok());
-        assert_eq!(client.call(&rlock).await, Value::error("ERR Command not allowed inside a transaction"));
+        assert_eq!(client.call(&rlock).await, Value::error(error::IN_TRANSACTION));
         assert!(client.call(&["EXEC"]).await.is_error_with("EXECABORT"));
 
         let mut client = proxy.connect().await;
         client.call(&["SUBSCRIBE", &key]).await;
-        assert!(client.call(&rlock).await.is_error_with("ERR Can't execute 'rlock'"));
+        assert!(client.call(&rlock).await.is_error_with(error::RLOCK_WHILE_SUBSCRIBED));
 
         let mut client = proxy.connect().await;
         client.send(&["CLIENT", "REPLY", "SKIP"]).await;

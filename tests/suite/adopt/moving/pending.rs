@@ -3,6 +3,7 @@
 use support::{Cluster, Feature, Fleet, Kind, Value};
 
 use super::{RELEASE, adopt, pending, relaying, release, run, take};
+use crate::common::texts::error;
 use crate::common::{ended, patient, start};
 
 #[tokio::test]
@@ -81,7 +82,7 @@ async fn cluster_clients_prevent_the_switch() {
     }
 
     adopt(&proxy, "switch lock:* --yes --accept cluster", 0).await;
-    assert!(proxy.command(&["CLUSTER", "SLOTS"]).await.is_error_with("ERR This instance has cluster support disabled"));
+    assert!(proxy.command(&["CLUSTER", "SLOTS"]).await.is_error_with(error::NO_CLUSTER));
 }
 
 #[tokio::test]

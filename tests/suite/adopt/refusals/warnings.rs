@@ -4,6 +4,7 @@ use support::{Kind, Proxy, Server, ServerOptions, Value, free_port, shared};
 
 use crate::adopt::{adopting, pattern_for};
 use crate::common::PROXY;
+use crate::common::texts::logged;
 
 /// Waits until the proxy has logged `text`, and returns all log lines that contain it.
 async fn logged(proxy: &Proxy, text: &str) -> Vec<String> {
@@ -24,7 +25,7 @@ async fn an_upstream_in_cluster_mode_is_reported_once() {
         };
         let upstream = Server::start(Kind::Redis, options).await;
         let proxy = Proxy::start(PROXY, adopting(shared(Kind::any(), 3).await.addresses(), &upstream)).await;
-        proxy.wait_for_log("the upstream is reachable").await;
+        proxy.wait_for_log(logged::UPSTREAM_REACHABLE).await;
         let mut client = proxy.connect().await;
         if let Some(password) = password {
             assert_eq!(client.call(&["AUTH", password]).await, Value::ok());

@@ -4,6 +4,7 @@ use support::resp::encode_command;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
 
 use crate::adopt::{Front, adopting, lock, take};
+use crate::common::texts::error;
 use crate::common::{PROXY, voters};
 
 /// A Lua script that releases a lock and wakes a waiting client.
@@ -119,7 +120,7 @@ async fn a_script_that_saves_data_is_refused_before_anything_changes() {
 
     for (script, key) in [(SAVE, &held), (FINISH, &held), (TAKE, &free)] {
         let reply = proxy.command(&["EVAL", script, "2", key, "state", "me"]).await;
-        assert!(reply.is_error_with("ERR") && reply.text().ends_with("with a separate command"), "{reply:?}");
+        assert!(reply.is_error_with("ERR") && reply.text().ends_with(error::WRITE_SEPARATELY), "{reply:?}");
     }
     assert_eq!(proxy.command(&["EXISTS", &free]).await, Value::Integer(0));
     assert_eq!(proxy.command(&["GET", &held]).await, Value::bulk("me"));
