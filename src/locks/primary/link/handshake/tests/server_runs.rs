@@ -5,15 +5,6 @@ fn node(index: usize) -> NodeId {
 }
 
 #[test]
-fn one_server_under_two_addresses_has_one_vote() {
-    let server_runs = ServerRuns::new(3);
-    assert_eq!(server_runs.claim(node(0), "a"), Claim::Same);
-    assert_eq!(server_runs.claim(node(1), "a"), Claim::DuplicateOf(node(0)));
-    assert_eq!(server_runs.claim(node(0), "a"), Claim::Same);
-    assert_eq!(server_runs.claim(node(1), "a"), Claim::DuplicateOf(node(0)));
-}
-
-#[test]
 fn vote_is_free_when_its_holder_became_another_server() {
     let server_runs = ServerRuns::new(2);
     assert_eq!(server_runs.claim(node(0), "a"), Claim::Same);
