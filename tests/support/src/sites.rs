@@ -15,17 +15,8 @@ pub struct RoundTrips(pub Vec<Vec<Duration>>);
 impl RoundTrips {
     /// Three equidistant sites with a primary each.
     pub fn uniform(round_trip_ms: u64) -> Self {
-        Self::triangle([round_trip_ms; 3])
-    }
-
-    /// Three sites with a primary each, from the milliseconds between sites 0 and 1, 0 and 2, and 1 and 2.
-    pub fn triangle([ab, ac, bc]: [u64; 3]) -> Self {
-        Self([[0, ab, ac], [ab, 0, bc], [ac, bc, 0]].map(|row| row.map(Duration::from_millis).into()).into())
-    }
-
-    /// Returns the longest round trip.
-    pub fn longest(&self) -> Duration {
-        self.0.iter().flatten().copied().max().unwrap_or_default()
+        let round_trip = |site, primary| Duration::from_millis(if site == primary { 0 } else { round_trip_ms });
+        Self((0..3).map(|site| (0..3).map(|primary| round_trip(site, primary)).collect()).collect())
     }
 }
 
