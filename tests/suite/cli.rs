@@ -59,6 +59,16 @@ fn usage_error_exits_with_64_and_goes_to_stderr() {
     }
 }
 
+#[test]
+fn a_closed_stderr_changes_no_exit_status() {
+    for (arguments, status) in [(&["check", "--primary", "nowhere"][..], 78), (&["ping", "localhost"], 64)] {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let ended = program(arguments).stderr(writer).status().expect("the program starts");
+        assert_eq!(ended.code(), Some(status), "{arguments:?}");
+    }
+}
+
 /// Serves one connection from a script of (expected request, reply) pairs. Returns any data received after the last
 /// one.
 fn answer(mut stream: impl Read + Write, script: &[(&str, &str)]) -> String {
@@ -343,5 +353,35 @@ fn a_trusted_certificate_and_a_huge_pem_file_are_refused() {
         let primary = format!("rediss://127.0.0.1:1?ca_file={}", file.path().display());
         let refusal = refusal_of(&["check", "--primary", &primary]);
         assert!(refusal.contains(cause), "{refusal}");
+    }
+}
+
+#[test]
+fn no_color_disables_the_colours_of_the_log_on_a_terminal() {
+    // Prints the first line that a program writes to a terminal. The options of `script` differ between systems.
+    const FIRST_LINE: &str = "\
+import os, subprocess, sys
+screen, terminal = os.openpty()
+program = subprocess.Popen(sys.argv[1:], stderr=terminal)
+os.close(terminal)
+try:
+    sys.stdout.buffer.write(open(screen, 'rb').readline())
+finally:
+    program.kill()
+    program.wait()";
+
+    for (no_color, is_coloured) in [("", true), ("1", false)] {
+        let folder = TempDir::new().expect("a temporary folder");
+        let primary = format!("unix://{}/absent", folder.path().display());
+        let output = Command::new("python3")
+            .args(["-c", FIRST_LINE, env!("CARGO_BIN_EXE_redlock-proxy")])
+            .args(["--listen", "127.0.0.1:0", "--primary", &primary])
+            .env("NO_COLOR", no_color)
+            .output()
+            .expect("python3 is installed");
+
+        let line = String::from_utf8_lossy(&output.stdout);
+        assert!(line.contains("redlock_proxy"), "{output:?}");
+        assert_eq!(line.contains('\x1b'), is_coloured, "{line:?}");
     }
 }

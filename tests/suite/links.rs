@@ -338,8 +338,15 @@ async fn every_script_requests_atomic_execution() {
 async fn first_requests_wait_for_every_link_to_a_threaded_server() {
     let node = scripted();
     node.set_info("thread_count", "4");
-    // One handshake fits into the timeout, but two in a row do not.
-    node.on("DELEX", Action::delay(Duration::from_millis(2_500)));
+    // One handshake fits into the timeout, but two in a row do not. The links share a survey, but each asks for the role.
+    let mut connections = std::collections::HashSet::new();
+    node.on_call("ROLE", move |command| {
+        if connections.insert(command.connection) {
+            Action::delay(Duration::from_millis(2_500))
+        } else {
+            Action::Execute
+        }
+    });
     let proxy =
         Proxy::start(PROXY, patient([node.address()]).set("connect_timeout_ms", 4_000).set("attempts", 1)).await;
 

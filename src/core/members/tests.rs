@@ -436,6 +436,29 @@ fn former_replica_is_identified_under_another_address() {
 }
 
 #[test]
+fn the_old_masters_role_is_not_held_against_the_new_one() {
+    for is_reported_late in [false, true] {
+        let mut world = World::sound(3);
+        let old = ServerId::Run(world.runs[0].as_str().into());
+        if !is_reported_late {
+            world.known.record_loss(node(0), old.clone(), QuarantineReason::RoleChanged);
+        }
+
+        // Another proxy has refilled the new master.
+        world.known.lost(node(0));
+        world.runs[0] = "b10".into();
+        world.put(0, 's', "1 1 a b c");
+        if is_reported_late {
+            world.known.record_loss(node(0), old, QuarantineReason::RoleChanged);
+        }
+
+        let marker = world.marker(0);
+        let _ = world.batch(0);
+        assert_eq!((world.batch(0), world.marker(0)), (Ok(()), marker), "{is_reported_late}");
+    }
+}
+
+#[test]
 fn former_replica_is_quarantined_despite_its_own_marker() {
     let mut world = World::sound(3);
     world.known.record_loss(node(0), ServerId::Unknown, QuarantineReason::RoleChanged);

@@ -63,3 +63,17 @@ fn a_taken_port_is_skipped() {
     // open.
     assert!((0..100).any(is_chosen_once_closed));
 }
+
+/// On macOS, only a connection reveals a server on all addresses. On Linux a bind does too, so look for the connection.
+#[test]
+fn a_port_is_checked_by_connecting_to_it() {
+    let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+    assert!(!is_free(server.local_addr().expect("its address")));
+
+    server.set_nonblocking(true).expect("the socket is open");
+    let has_connected = |_| {
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        server.accept().is_ok()
+    };
+    assert!((0..100).any(has_connected));
+}
