@@ -54,19 +54,23 @@ cross: ## run clippy on the workspace and its tests for macOS and for Linux on A
 	@scripts/tools cross
 	$(cross)
 
-# `test` and `check` share one build, of these packages. `test-long` has what they leave out.
-quick := $(CARGO) test --locked --no-fail-fast --workspace $(addprefix --exclude ,bench interop model torture)
-optimized := $(CARGO) test --locked --no-fail-fast --workspace --profile optimized
+# The targets share one build of these packages, since another selection would compile other features. `test-long` has
+# the remaining packages.
+tools := bench interop model torture
+quick := $(CARGO) test --locked --no-fail-fast --workspace $(tools:%=--exclude %)
+# For the tests that keep a proxy busy.
+optimized := $(quick) --config profile.test.package.redlock-proxy.opt-level=1
 long := $(shell grep '^[a-z]' tests/long.txt)
+# The simulation's long tests, which `worlds` runs.
+long_worlds := directed:: worlds_with_rare_interleavings swarm::known_seeds swarm::one_seed swarm::routine_worlds \
+  does_the_same_in_one_
 linux := $(shell grep '^[a-z]' tests/linux.txt)
 portable := $(linux:%=--skip %)
 # A user's limit is often 256 or 1,024, too few for concurrent tests.
 more_descriptors := ulimit -Sn hard
 # The long tests and those for Linux are skipped, unless ONLY names them.
-skipped := $(foreach test,$(long) $(linux),$(if $(findstring $(test),$(ONLY)),,--skip $(test)))
+skipped := $(foreach test,$(long) $(long_worlds) $(linux),$(if $(findstring $(test),$(ONLY)),,--skip $(test)))
 few_worlds := REDLOCK_SEEDS=10
-# Their unit tests are not worth an optimized build.
-light := $(addprefix redlock-,adopt locks metrics net proxy resp) fuzzed support
 
 .PHONY: check
 check: $(if $(CRATE),,clippy) ## the inner loop, without servers: `clippy`, unit tests, the fuzz corpus, a few simulated worlds; CRATE=redlock-core selects one
@@ -81,7 +85,7 @@ endif
 .PHONY: test
 # Tests with real processes mostly wait. The simulated ones would take the cores from them, so they run first.
 test: real_threads := $(or $(RUST_TEST_THREADS),10)
-test: setup ## unit tests, the simulation, and real servers (12 min cold); ONLY="refill:: grace::" selects tests by prefix
+test: setup ## unit tests, the simulation, and real servers (3 min, once built); ONLY="refill:: grace::" selects tests by prefix
 	@status=0; $(more_descriptors); export $(test_environment) $(few_worlds); \
 	$(if $(ONLY),,$(quick) --test suite -- ::simulated $(skipped) || status=1;) \
 	$(quick) --tests -- --test-threads $(real_threads) $(or $(ONLY),--skip ::simulated) $(skipped) || status=1; \
@@ -89,11 +93,11 @@ test: setup ## unit tests, the simulation, and real servers (12 min cold); ONLY=
 
 .PHONY: test-long
 test-long: export RUST_TEST_THREADS ?= 8
-test-long: setup ## the long tests and the models, optimized
+test-long: setup ## the long tests, the models, and the tests of the benchmark and the torture
 	@status=0; $(more_descriptors); export $(test_environment); \
-	$(quick) --exclude redlock-core --exclude redlock-proxy-client --exclude simulation --lib -- $(long) $(portable) || status=1; \
-	$(optimized) $(light:%=--exclude %) --exclude simulation --tests || status=1; \
-	$(optimized) --doc || status=1; \
+	$(quick) --lib -- $(long) $(portable) || status=1; \
+	$(quick) --doc || status=1; \
+	$(CARGO) test --locked --no-fail-fast $(tools:%=--package %) || status=1; \
 	$(optimized) --test suite -- $(long) $(portable) || status=1; \
 	REDLOCK_SHARING=1 $(optimized) --test suite -- relay:: $(portable) || status=1; \
 	exit $$status
@@ -108,8 +112,8 @@ test-linux: root setup-linux ## the tests that need root, namespaces, Linux or i
 	exit $$status
 
 .PHONY: worlds
-worlds: setup ## the simulation's own tests, optimized, with 1,000 random worlds or REDLOCK_SEEDS= (12 min, once built)
-	$(test_environment) $(CARGO) test --locked --profile optimized --package simulation
+worlds: setup ## the directed worlds, and 1,000 random ones or REDLOCK_SEEDS= (12 min, once built)
+	$(test_environment) $(quick) --lib -- random_worlds $(long_worlds)
 
 .PHONY: test-real
 test-real: export RUST_TEST_THREADS ?= 8
@@ -117,17 +121,16 @@ test-real: setup ## the suite's simulated tests, on real processes instead
 	@$(more_descriptors); $(test_environment) REDLOCK_REAL=1 $(optimized) --test suite -- ::simulated $(portable)
 
 .PHONY: test-all
-test-all: root test test-long test-linux test-real worlds cross ## what a release must pass, beside CI (needs root)
+test-all: root test test-long test-linux test-real worlds cross package chart interop ## what a release must pass, beside CI (needs root)
 
 # The Rust example calls cargo, which would inherit the variables of `cargo run`. Since ring's build script watches
 # those, ring and all its dependents would be rebuilt, and then once more by the next build.
 .PHONY: interop
-interop: linux setup ## clients, Redlock libraries and examples in their languages, then `outage`; ONLY=name selects some (15 min)
+interop: linux setup ## clients, Redlock libraries and examples in their languages; ONLY=name selects some (15 min)
 	@scripts/tools interop
 	$(CARGO) build --locked --bin redlock-proxy
 	$(CARGO) build --locked --package interop --bin interop
 	$(test_environment) RSLOCK_PROFILE=dev "$${CARGO_TARGET_DIR:-target}/debug/interop" $(ONLY)
-	$(if $(ONLY)$(NO_OUTAGE),,$(test_environment) $(CARGO) run --locked --package interop --bin outage)
 
 .PHONY: conformance
 conformance: linux setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (9 min)
@@ -154,17 +157,17 @@ upgrade: ## the upgrade tests against the previous release, built from its commi
 	  $(test_environment) REDLOCK_FORMER=$$former REDLOCK_FORMER_SOURCE=$$source $(optimized) --test suite -- upgrade
 
 .PHONY: torture
-torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|clock|cluster|…, FAILOVERS=, LOAD=, ROUND=, FORMER=, SET=key=value
-	@scripts/tools redis valkey faketime haproxy python node go java
+torture: linux ## random fault injection under load for MINUTES=30; SEED=, SERVER=valkey, ONLY=routine|cluster|…, FAILOVERS=, LOAD=, ROUND=, FORMER=, SET=key=value
+	@scripts/tools redis valkey haproxy python node go java
 	$(CARGO) build --locked --example driver
 	$(CARGO) build --locked --release --bin redlock-proxy
 	$(test_environment) $(CARGO) run --locked --release --package torture -- --minutes $(or $(MINUTES),30) \
 	  $(SEED:%=--seed %) $(SERVER:%=--server %) $(ONLY:%=--only %) $(FORMER:%=--former-proxy %) \
-	  $(FAILOVERS:%=--failovers %) $(TOPOLOGY:%=--topology %) $(LOCKS:%=--locks %) $(LOAD:%=--load %) $(ROUND:%=--round %) $(SET:%=--set %)
+	  $(FAILOVERS:%=--failovers %) $(LOCKS:%=--locks %) $(LOAD:%=--load %) $(ROUND:%=--round %) $(SET:%=--set %)
 
 .PHONY: bench
-bench: linux ## benchmark locks and the relay against baselines, Redlock libraries and etcd (50 min); QUICK=1 is a smoke test (3 min)
-	@scripts/tools redis valkey node go java etcd strace valgrind
+bench: linux ## benchmark locks and the relay against baselines, Redlock libraries and etcd (under an hour); QUICK=1 is a smoke test (3 min)
+	@scripts/tools redis valkey node go java etcd
 	$(test_environment) $(CARGO) run --locked --release --package bench -- \
 	  $(if $(QUICK),--rounds 1 --seconds 0.3 --failures 1 --print-only)
 

@@ -102,8 +102,7 @@ fn check_worlds(generator: Generator, known: &[(Oracle, &[u64])]) -> Vec<Verdict
         let is_known = |oracle| known.iter().any(|(other, seeds)| *other == oracle && seeds.contains(seed));
         if let Some(violation) = verdict.violations.iter().filter(|it| !is_known(it.oracle)).min_by_key(|it| it.oracle)
         {
-            let again =
-                format!("REDLOCK_SEED={seed} cargo test --profile optimized --package simulation random_worlds");
+            let again = format!("REDLOCK_SEED={seed} cargo test --package simulation random_worlds");
             println!("{}", explain(&generator(*seed).expect("it has run"), violation));
             panic!("{violation}\nagain: {again}");
         }
