@@ -62,8 +62,7 @@ quick := $(CARGO) test --locked --no-fail-fast --workspace $(tools:%=--exclude %
 optimized := $(quick) --config profile.test.package.redlock-proxy.opt-level=1
 long := $(shell grep '^[a-z]' tests/long.txt)
 # The simulation's long tests, which `worlds` runs.
-long_worlds := directed:: worlds_with_rare_interleavings swarm::known_seeds swarm::one_seed swarm::routine_worlds \
-  does_the_same_in_one_
+long_worlds := directed:: worlds_with_rare_interleavings swarm::known_seeds swarm::routine_worlds does_the_same_in_one_
 linux := $(shell grep '^[a-z]' tests/linux.txt)
 portable := $(linux:%=--skip %)
 # A user's limit is often 256 or 1,024, too few for concurrent tests.
@@ -113,15 +112,18 @@ test-linux: root setup-linux ## the tests that need root, namespaces, Linux or i
 
 .PHONY: worlds
 worlds: setup ## the directed worlds, and 1,000 random ones or REDLOCK_SEEDS= (12 min, once built)
-	$(test_environment) $(quick) --lib -- random_worlds $(long_worlds)
+	$(test_environment) $(quick) --lib -- random_worlds on_real_servers $(long_worlds)
 
 .PHONY: test-real
 test-real: export RUST_TEST_THREADS ?= 8
 test-real: setup ## the suite's simulated tests, on real processes instead
 	@$(more_descriptors); $(test_environment) REDLOCK_REAL=1 $(optimized) --test suite -- ::simulated $(portable)
 
+.PHONY: test-servers
+test-servers: root test test-long test-linux test-real ## `test`, `test-long`, `test-linux` and `test-real`, to be repeated for each REDLOCK_TEST_SERVER (needs root)
+
 .PHONY: test-all
-test-all: root test test-long test-linux test-real worlds cross package chart interop ## what a release must pass, beside CI (needs root)
+test-all: test-servers worlds cross package chart interop ## what a release must pass, beside CI (needs root)
 
 # The Rust example calls cargo, which would inherit the variables of `cargo run`. Since ring's build script watches
 # those, ring and all its dependents would be rebuilt, and then once more by the next build.

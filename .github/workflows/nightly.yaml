@@ -62,4 +62,4 @@ jobs:
           --volume "$RUNNER_TEMP/dragonfly:/opt/dragonfly" --env REDLOCK_TEST_SERVER=/opt/dragonfly
           --env REDLOCK_TEST_SERVER_ARGUMENTS="--proactor_threads=${{ matrix.threads }} --maxmemory=1280mb"
           rust:1.100.1-bookworm
-          sh -c 'git config --global --add safe.directory /source && make --keep-going test-all'
+          sh -c 'git config --global --add safe.directory /source && make --keep-going test-servers'

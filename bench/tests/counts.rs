@@ -1,8 +1,7 @@
 //! Deterministic costs: the allocations of a lock, and the memory that a held lock retains.
 //!
 //! The coordinator runs on one thread with a paused clock, against stateless primaries that reply immediately, so
-//! sockets and links are not counted. The limits are for an unoptimized build, in which no allocation is elided. A
-//! change that needs more must raise them here.
+//! sockets and links are not counted. A change that needs more than these limits must raise them here.
 //!
 //! To find the allocation sites, run `DHAT=1 cargo test -p bench --test counts`, and open `bench/dhat-heap.json` in
 //! <https://nnethercote.github.io/dh_view/dh_view.html>.
