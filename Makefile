@@ -62,7 +62,7 @@ quick := $(CARGO) test --locked --no-fail-fast --workspace $(tools:%=--exclude %
 optimized := $(quick) --config profile.test.package.redlock-proxy.opt-level=1
 long := $(shell grep '^[a-z]' tests/long.txt)
 # The simulation's long tests, which `worlds` runs.
-long_worlds := directed:: worlds_with_rare_interleavings swarm::known_seeds swarm::routine_worlds does_the_same_in_one_
+long_worlds := directed:: worlds_with_rare_interleavings swarm::known_seeds swarm::routine_worlds
 linux := $(shell grep '^[a-z]' tests/linux.txt)
 portable := $(linux:%=--skip %)
 # A user's limit is often 256 or 1,024, too few for concurrent tests.
@@ -94,7 +94,7 @@ test: setup ## unit tests, the simulation, and real servers (3 min, once built);
 test-long: export RUST_TEST_THREADS ?= 8
 test-long: setup ## the long tests, the models, and the tests of the benchmark and the torture
 	@status=0; $(more_descriptors); export $(test_environment); \
-	$(quick) --lib -- $(long) $(portable) || status=1; \
+	$(quick) --lib -- $(long) on_real_servers $(portable) || status=1; \
 	$(quick) --doc || status=1; \
 	$(CARGO) test --locked --no-fail-fast $(tools:%=--package %) || status=1; \
 	$(optimized) --test suite -- $(long) $(portable) || status=1; \
@@ -112,7 +112,7 @@ test-linux: root setup-linux ## the tests that need root, namespaces, Linux or i
 
 .PHONY: worlds
 worlds: setup ## the directed worlds, and 1,000 random ones or REDLOCK_SEEDS= (12 min, once built)
-	$(test_environment) $(quick) --lib -- random_worlds on_real_servers $(long_worlds)
+	$(test_environment) $(quick) --lib -- random_worlds $(long_worlds)
 
 .PHONY: test-real
 test-real: export RUST_TEST_THREADS ?= 8
