@@ -60,10 +60,10 @@ tools := bench interop model torture
 quick := $(CARGO) test --locked --no-fail-fast --workspace $(tools:%=--exclude %)
 # For the tests that keep a proxy busy.
 optimized := $(quick) --config profile.test.package.redlock-proxy.opt-level=1
-long := $(shell grep '^[a-z]' tests/long.txt)
+long := $(shell grep '^[a-z_]' tests/long.txt)
 # The simulation's long tests, which `worlds` runs.
 long_worlds := directed:: worlds_with_rare_interleavings swarm::known_seeds swarm::routine_worlds
-linux := $(shell grep '^[a-z]' tests/linux.txt)
+linux := $(shell grep '^[a-z_]' tests/linux.txt)
 portable := $(linux:%=--skip %)
 # A user's limit is often 256 or 1,024, too few for concurrent tests.
 more_descriptors := ulimit -Sn hard

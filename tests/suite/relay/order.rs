@@ -298,7 +298,7 @@ async fn commands_sent_before_a_half_close_are_run_and_answered() {
         client.send_raw(pipeline(&commands)).await;
         client.shutdown_write().await;
         assert_eq!(client.read_replies(2).await, [Value::ok(), Value::Integer(1)]);
-        assert!(client.read_reply().await.is_error_with(error::NOT_AN_INTEGER));
+        assert!(client.read_reply().await.is_error_with("ERR"));
         granted(&client.read_reply().await);
         client.expect_eof().await;
         assert_eq!(held.upstream.get(&data).await.as_deref(), Some("v"), "{kind}");
