@@ -62,7 +62,7 @@ quick := $(CARGO) test --locked --no-fail-fast --workspace $(tools:%=--exclude %
 optimized := $(quick) --config profile.test.package.redlock-proxy.opt-level=1
 long := $(shell grep '^[a-z_]' tests/long.txt)
 # The simulation's long tests, which `worlds` runs.
-long_worlds := directed:: worlds_with_rare_interleavings swarm::known_seeds swarm::routine_worlds
+long_worlds := directed:: worlds_with_rare_interleavings swarm::worlds_with_a_full swarm::routine_worlds
 linux := $(shell grep '^[a-z_]' tests/linux.txt)
 portable := $(linux:%=--skip %)
 # A user's limit is often 256 or 1,024, too few for concurrent tests.

@@ -78,7 +78,8 @@ primaries: # addresses, 1 to 9 of them
 # Patterns, such as `lock:*`, of applications' own locks that the proxy serves from the primaries.
 #adopt: [] # patterns, at most 256 of them
 
-# Patterns of locks that stay on the upstream until `redlock-proxy adopt switch` moves them to the primaries.
+# Patterns of locks that stay on the upstream until a proxy adopts them. `redlock-proxy adopt list` reports what that
+# would refuse.
 #adopt_pending: [] # patterns, at most 256 of them
 
 # Declares, by SHA-1, what a script does to an adopted lock, if the proxy cannot evaluate it.
@@ -88,8 +89,8 @@ primaries: # addresses, 1 to 9 of them
 # instead, and other overwrites are rejected.
 #adopt_overwrite: true # true or false
 
-# Whether an adopted lock also occupies its key on the upstream. False is faster, but ignores the upstream's locks,
-# databases and ACL, so it is safe only if nothing else locks there.
+# Whether an adopted lock also occupies its key on the upstream, and so needs that server. False is the last step
+# of a move, and is safe only if nothing else locks there.
 #adopt_shadows: true # true or false
 
 # The name of this set, the same on every proxy. A primary that stores another name does not vote.

@@ -120,12 +120,11 @@ groups:
       - alert: RedlockProxyAdoptedLocksUnsafe
         expr: |
           increase(redlock_proxy_adopted_overwritten_total[10m]) > 0
-            or redlock_proxy_adopt_differing_proxies > 0
             or redlock_proxy_upstream_cluster_mode > 0
         labels: {severity: critical}
         annotations:
           summary: "An adopted lock is less safe than it looks, as {{ $labels.instance }} has found"
-          description: "The proxy's log names the lock or the pattern, and the remedy."
+          description: "The proxy's log names the cause and the remedy."
 
       # Lock libraries do not retry an error, so each one may have cost a lock or left one taken.
       - alert: RedlockProxyAdoptedLocksFail
@@ -209,7 +208,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The upstream of {{ $labels.instance }} is unreachable: only locks are served"
+          summary: "The upstream of {{ $labels.instance }} is unreachable: data commands and locks with shadows fail"
 
       - alert: RedlockProxyUpstreamReadOnly
         expr: redlock_proxy_upstream_state{state="replica"} == 1

@@ -42,7 +42,6 @@ tests:
       - {series: 'redlock_proxy_adopted_renewals_undecided_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_adopted_refused_total{instance="a"}', values: 3x60}
       - {series: 'redlock_proxy_adopted_writes_failed_total{instance="a"}', values: 3x60}
-      - {series: 'redlock_proxy_adopt_differing_proxies{instance="a"}', values: 0x60}
       - {series: 'redlock_proxy_upstream_cluster_mode{instance="a"}', values: 0x60}
       # A restart of a sentinel.
       - {series: 'redlock_proxy_sentinel_errors_total{instance="a"}', values: 0x10 30 60 90x48}
@@ -109,7 +108,6 @@ tests:
       - {series: 'redlock_proxy_adopted_renewals_undecided_total{instance="b"}', values: 3x35 4x25}
       - {series: 'redlock_proxy_adopted_refused_total{instance="c"}', values: 3x35 4x25}
       - {series: 'redlock_proxy_adopted_writes_failed_total{instance="d"}', values: 3x35 4x25}
-      - {series: 'redlock_proxy_adopt_differing_proxies{instance="e"}', values: 0x35 1x25}
       - {series: 'redlock_proxy_upstream_cluster_mode{instance="f"}', values: 0x35 1x25}
     alert_rule_test:
       - alertname: RedlockProxySlow
@@ -126,7 +124,7 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="RedlockProxyAdoptedLocksFail"}', value: 4}
-          - {labels: '{alertname="RedlockProxyAdoptedLocksUnsafe"}', value: 3}
+          - {labels: '{alertname="RedlockProxyAdoptedLocksUnsafe"}', value: 2}
           - {labels: '{alertname="RedlockProxyBusy"}', value: 1}
           - {labels: '{alertname="RedlockProxyCertificateExpires"}', value: 1}
           - {labels: '{alertname="RedlockProxyDown"}', value: 1}

@@ -11,9 +11,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use redlock_core::adoption::OnFree;
 use redlock_resp::{CommandError, Reply};
 
 use crate::lua::Access;
+use crate::one_key::{OneKey, deletes};
 use crate::{Instruction, LockCode, ScriptDigest};
 
 const DRAGONFLY_FLAGS: &str = "--!df flags=";
@@ -21,13 +23,6 @@ const ENCLOSING: &str = include_str!("enclosing.lua");
 
 /// The version of a free lock in enclosing.lua.
 const FREE: &[u8] = b"free";
-
-/// What enclosed code does if the lock is free.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OnFree {
-    Run,
-    Skip,
-}
 
 impl LockCode {
     /// Returns the request that runs this code on the upstream. enclosing.lua describes the reply.
@@ -95,7 +90,7 @@ impl LockCode {
     fn flags_line(&self) -> String {
         let mut flags = BTreeSet::new();
         for instruction in &self.instructions {
-            let Instruction::Script(lua, _) = instruction else { continue };
+            let Instruction::Script(lua, call) = instruction else { continue };
             let line = lua.text.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default();
             let line = str::from_utf8(line).unwrap_or_default().trim_end();
             if line.starts_with("#!") && self.instructions.len() == 1 {
@@ -103,13 +98,29 @@ impl LockCode {
             }
 
             // The line below overrides the server's default flags, on which a script without its own may rely.
-            let own = line.strip_prefix(DRAGONFLY_FLAGS).unwrap_or("allow-undeclared-keys");
+            let own = line.strip_prefix(DRAGONFLY_FLAGS).unwrap_or_else(|| self.flag_for_keys(&call.keys));
             flags.extend(own.split(char::is_whitespace).take(1).flat_map(|own| own.split([',', ';'])));
         }
 
         // The key must be checked atomically with the code, whatever the server's default is.
         flags.retain(|flag| !matches!(*flag, "" | "disable-atomicity"));
         format!("{DRAGONFLY_FLAGS}{}\n", Vec::from_iter(flags).join(","))
+    }
+
+    /// Returns the flag that a script needs if it writes a key that is not `declared`. Dragonfly stops all of its threads for such a
+    /// script, so no other gets it.
+    fn flag_for_keys(&self, declared: &[Bytes]) -> &'static str {
+        let is_undeclared = |write: &Vec<Bytes>| match &write[..] {
+            [name, keys @ ..] if deletes(name) => keys.iter().any(|key| !declared.contains(key)),
+            [name, key, ..] => !name.eq_ignore_ascii_case(b"publish") && !declared.contains(key),
+            _ => false,
+        };
+        let writes_undeclared = self.trial_states().any(|held| {
+            let mut key = OneKey::new(self.resource.as_bytes(), held.as_ref(), Some(0));
+            let _ = self.run(&mut key);
+            key.deferred.iter().any(is_undeclared)
+        });
+        if writes_undeclared { "allow-undeclared-keys" } else { "" }
     }
 
     /// Gives the encoded error that a script has raised on the upstream its own line numbers and digest.

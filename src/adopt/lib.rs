@@ -10,10 +10,11 @@
 //! `one_key` implements the commands, `lua` interprets scripts, `scripts` caches their texts by digest, and `deferred`
 //! handles their writes to other keys. `hash_value` stores a re-entrant lock, and `redisson` has what is particular to
 //! that library. `shadow` occupies a lock's key on the upstream, and `enclosing` runs the code of a lock that lives there.
-//! `survey` lists the locks that could be adopted, and `refusals` finds what adopting them would break.
+//! `bulk` splits commands on several keys, and `survey` lists the locks that could be adopted.
 //!
 //! This crate does no I/O and reads no clock.
 
+mod bulk;
 mod deferred;
 mod enclosing;
 mod hash_value;
@@ -22,33 +23,33 @@ pub mod limits;
 mod lua;
 mod one_key;
 mod redisson;
-mod refusals;
 mod scripts;
 mod shadow;
 mod survey;
 
-use std::collections::{BTreeSet, HashMap};
+use std::borrow::Cow;
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use redlock_core::adoption::Reach;
 use redlock_core::lock::{FenceNumber, Moment, Resource};
 use redlock_resp::glob::PatternSet;
 use redlock_resp::{CommandError, NextWord, Reply, Words, parse_integer as integer, printable};
 
+pub use self::bulk::Bulk;
 pub use self::deferred::DeferredWrite;
-pub use self::enclosing::OnFree;
 pub use self::hash_value::holder_in;
 use self::lua::{Access, Invocation, Lua};
 pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
-use self::one_key::{OneKey, deletes, is_hash_command, writes};
+use self::one_key::{OneKey, is_hash_command, writes};
 pub use self::redisson::{Renewals, Watchdog};
-pub use self::refusals::{Cause, Refusals};
 pub use self::scripts::{Form, FormError, Idiom, ScriptDigest, ScriptTexts};
-pub use self::shadow::Guard;
+pub use self::shadow::{Guard, Purpose};
 pub use self::survey::{RelayedCall, Survey, Surveyed, Verdict};
-use crate::limits::{KEYS_PER_COMMAND, WAITER_RETRY_MS};
+use crate::limits::WAITER_RETRY_MS;
 
 /// Maximum number of bytes of a client's argument that an error or a log line shows.
 const SHOWN_BYTES: usize = 128;
@@ -96,6 +97,13 @@ impl Adopt {
         Some(Self { pending_count, ..Self::new(patterns, scripts)? })
     }
 
+    /// Returns these settings, with `others` as further pending patterns.
+    #[must_use]
+    pub fn and_pending(&self, others: &[Bytes]) -> Self {
+        let patterns = Arc::new(self.patterns.texts().iter().chain(others).cloned().collect());
+        Self { patterns, pending_count: self.pending_count + others.len(), ..self.clone() }
+    }
+
     /// Returns the patterns of `adopt`.
     pub fn patterns(&self) -> &[Bytes] {
         self.patterns.texts().split_at(self.patterns.texts().len() - self.pending_count).0
@@ -111,7 +119,7 @@ impl Adopt {
         self.matches(key) && !self.is_adopted(key)
     }
 
-    fn is_adopted(&self, key: &[u8]) -> bool {
+    pub fn is_adopted(&self, key: &[u8]) -> bool {
         self.positions_matching(key).any(|position| position < self.patterns().len()) && !redisson::is_auxiliary(key)
     }
 
@@ -159,14 +167,9 @@ impl Adopt {
         longest_key: usize,
         texts: &ScriptTexts,
     ) -> Result<Vec<LockCode>, CommandError> {
-        match request {
-            [command, keys @ ..] if keys.len() > 1 && deletes(command) && keys.iter().all(|key| self.matches(key)) => {
-                if keys.len() > KEYS_PER_COMMAND {
-                    return Err(CommandError::TooManyKeys);
-                }
-                let distinct: BTreeSet<&Bytes> = keys.iter().collect();
-                distinct.into_iter().map(|key| self.read(&[command.clone(), key.clone()], longest_key, texts)).collect()
-            }
+        let is_deletion = request.first().is_some_and(|command| one_key::deletes(command));
+        match is_deletion.then(|| self.read_bulk(request, longest_key, texts)).flatten().transpose()? {
+            Some(Bulk { adopted, relayed: None, .. }) => Ok(adopted),
             _ => Ok(vec![self.read(request, longest_key, texts)?]),
         }
     }
@@ -219,8 +222,18 @@ impl Adopt {
                 (name, vec![Instruction::Command(words)])
             }
         };
+        if key.len() > longest_key {
+            return Err(CommandError::AdoptedKey(longest_key));
+        }
+
+        // Only a pattern in `adopt` can do without shadows.
+        let has_shadow = self.has_shadows || !self.is_adopted(key);
         let resource = Resource::new(key, longest_key)?;
-        Ok(LockCode { protects_holder: self.protects_holder, ..LockCode::new(name, resource, instructions) })
+        Ok(LockCode {
+            protects_holder: self.protects_holder,
+            has_shadow,
+            ..LockCode::new(name, resource, instructions)
+        })
     }
 
     /// Parses `EVAL script numkeys key … argument …`, `EVALSHA digest …` or one of their read-only variants into an
@@ -278,6 +291,11 @@ fn glob_matches(patterns: &PatternSet, key: &[u8]) -> bool {
     patterns.matches(key) && !redisson::is_auxiliary(key)
 }
 
+/// Whether a command of this lower-case `name` can be lock code.
+pub fn is_lock_command(name: &[u8]) -> bool {
+    name == b"watch" || SCRIPTING.iter().any(|it| it.as_bytes() == name) || one_key::known(name).is_some()
+}
+
 /// Formats a client's argument for an error or the log.
 pub fn shown(word: &[u8]) -> String {
     printable(word, SHOWN_BYTES)
@@ -304,8 +322,10 @@ pub struct LockCode {
     /// Whether its transaction's other commands have run before it. They may have missed the previous holder's writes, so
     /// the code is refused if it would give the lock a new holder.
     pub follows_data: bool,
-    /// Whether the code may take a free lock on the primaries.
-    pub may_begin: bool,
+    /// The most that the code may do on the primaries.
+    pub reach: Reach,
+    /// Whether the guard runs first. It also checks the rights of the client's user.
+    pub has_shadow: bool,
     /// When the request, or its transaction's `EXEC`, reached the proxy. Under backpressure it is a lower bound. `None`
     /// for the proxy's own code.
     pub arrived: Option<Moment>,
@@ -339,7 +359,8 @@ impl LockCode {
             watch: None,
             protects_holder: false,
             follows_data: false,
-            may_begin: true,
+            reach: Reach::Begin,
+            has_shadow: true,
             arrived: None,
             dequeued: None,
         }
@@ -373,10 +394,9 @@ impl LockCode {
         Self::new(name, resource, vec![Instruction::Command(words)])
     }
 
-    /// Returns a copy that may not take a free lock on the primaries.
-    #[must_use]
-    pub fn without_beginning(&self) -> Self {
-        Self { may_begin: false, ..self.clone() }
+    /// Returns this code with another reach.
+    pub fn within(&self, reach: Reach) -> Cow<'_, Self> {
+        if reach == self.reach { Cow::Borrowed(self) } else { Cow::Owned(Self { reach, ..self.clone() }) }
     }
 
     /// Appends the instructions of `next`, a later command on the same lock in a `MULTI` transaction.
@@ -480,12 +500,6 @@ impl LockCode {
             }
         }
         Ok(())
-    }
-
-    /// Returns the digest of the script, if the code is a call of one whose text the proxy has not seen.
-    pub fn unseen_digest(&self, request: &[Bytes]) -> Option<ScriptDigest> {
-        let digits = request.get(1).filter(|_| self.instructions == [Instruction::UnknownScript])?;
-        ScriptDigest::parse(digits)
     }
 
     /// Whether the code is meant to take the lock. A renewal of the caller's own lock is not, even if it would take a

@@ -41,7 +41,7 @@ pub const SURVEYED_PATTERNS: usize = 512;
 pub const SURVEYED_DATABASES: usize = 16;
 /// Maximum number of scripts without a known text that are remembered for each.
 pub const SURVEYED_SCRIPTS: usize = 8;
-/// Maximum number of subscriptions to keyspace events that are compared with a pending pattern's keys.
-pub const COMPARED_SUBSCRIPTIONS: usize = 64;
+/// Maximum number of locks in one `DEL`, `UNLINK`, `EXISTS` or `MGET`.
+pub const BULK_LOCKS: usize = 1_024;
 /// Maximum number of lock scripts that a proxy passes to the others when it shuts down.
 pub const HANDED_OVER_SCRIPTS: usize = 64;

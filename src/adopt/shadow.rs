@@ -16,12 +16,27 @@ use crate::{HeldKey, Instruction, KeyChange, LockCode, ScriptDigest, hash_value}
 
 const GUARD: &str = include_str!("guard.lua");
 
+/// Why the guard writes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// For a take that an existing shadow makes unlikely. That shadow is not changed.
+    Try,
+    Take,
+    /// Like `Keep`, but a free key gets no entry.
+    Renew,
+    /// For a lock that is held already, which a full server must not end.
+    #[default]
+    Keep,
+}
+
 /// A call of the guard. Entries are named by letters and digits.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Guard<'a> {
     /// The entry to add or prolong, and its ttl.
     pub added: Option<(&'a [u8], Duration)>,
+    /// The entries to drop: a command's, and that of a grant which has ended.
     pub dropped: [&'a [u8]; 2],
+    pub purpose: Purpose,
     /// The code whose commands the upstream's user must be allowed to run. Such a call drops no entries.
     pub checked: Option<&'a LockCode>,
     /// Whether a new shadow is a hash.
@@ -48,9 +63,15 @@ impl Guard<'_> {
         words.extend([Bytes::copy_from_slice(added), ttl.as_millis().to_string().into()]);
 
         // To drop an entry that no shadow has is a write, which a read-only user may not make.
-        let is_write = self.checked.is_some_and(LockCode::may_write);
+        let is_write = self.checked.is_some_and(|code| self.purpose != Purpose::Try && code.may_write());
         let dropped = if is_write { [&b"none"[..], b""] } else { self.dropped };
         words.extend(dropped.map(Bytes::copy_from_slice));
+        words.push(Bytes::from_static(match self.purpose {
+            Purpose::Try => b"try",
+            Purpose::Take => b"take",
+            Purpose::Renew => b"renew",
+            Purpose::Keep => b"keep",
+        }));
 
         for instruction in self.checked.iter().flat_map(|code| &code.instructions) {
             if let Instruction::Command(command) = instruction {
@@ -73,6 +94,11 @@ impl LockCode {
         self.command_names().any(|name| writes(name))
     }
 
+    /// Whether the code names a command that can only end a lock.
+    pub fn may_delete(&self) -> bool {
+        self.command_names().any(|name| deletes_only(name))
+    }
+
     /// Whether the code names a command on a hash.
     pub fn uses_hash(&self) -> bool {
         self.command_names().any(|name| str::from_utf8(&name.to_ascii_lowercase()).is_ok_and(is_hash_command))
@@ -86,12 +112,6 @@ impl LockCode {
     /// Whether the code takes a free lock without giving it an expiry, as `SETNX` does.
     pub fn takes_without_expiry(&self, now_ms: Option<u64>) -> bool {
         self.evaluate(None, now_ms).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(_, None)))
-    }
-
-    /// Returns the longest ttl that the code sets in its trial states.
-    pub fn longest_ttl(&self, now_ms: Option<u64>) -> Duration {
-        let ttls = self.trial_states().filter_map(|held| self.evaluate(held.as_ref(), now_ms).ok()?.change.ttl_ms());
-        Duration::from_millis(ttls.max().unwrap_or(0))
     }
 
     /// Returns the replies for a client that does not hold the lock and cannot take it, unless the code would change another

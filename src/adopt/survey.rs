@@ -136,30 +136,6 @@ impl Survey {
             && let Some(used) = Use::of(head)
         {
             self.note_use(used, request);
-            if used == Use::Delete && head.words > 2 {
-                self.note_deletion(request);
-            }
-        }
-    }
-
-    /// Notes a deletion of several keys, if only some of them may be locks.
-    fn note_deletion(&self, request: &[u8]) {
-        let mut words = Words::of(request);
-        let words =
-            std::iter::from_fn(|| if let NextWord::Word(word) = words.next(SHOWN_BYTES) { Some(word) } else { None });
-        let keys: Vec<_> = words.skip(1).take(WORDS).collect();
-        if !keys.iter().any(|key| self.awaited.remove(key, Use::MixedDelete)) {
-            return;
-        }
-
-        let mut patterns = self.patterns.lock();
-        if keys.iter().all(|key| patterns.contains_key(&suggest(key)) || is_named_as_lock(key)) {
-            return;
-        }
-        for key in keys {
-            if let Some(found) = patterns.get_mut(&suggest(&key)) {
-                found.uses.insert(Use::MixedDelete);
-            }
         }
     }
 
@@ -197,7 +173,8 @@ impl Survey {
             // The operator has said that these are locks.
             found.uses.extend(is_pending.then_some(Use::Guarded));
             let may_be_first_release = is_script && !found.uses.contains(&Use::Guarded);
-            is_larger
+            is_pending
+                || is_larger
                 || may_be_first_release
                 || found.calls <= FIRST_CALLS.into()
                 || found.calls.is_multiple_of(SAMPLING.into())
@@ -267,7 +244,7 @@ impl Surveyed {
         let has = |used| self.uses.contains(&used);
         let is_lock = has(Use::Guarded) || self.library.is_some() || is_named_as_lock(&self.example);
         if self.verdict == Verdict::Unseen {
-            // A pending lock needs no script's text, and the switch checks what is still missing then.
+            // A pending lock needs no script's text.
             (!is_lock).then_some("it gets an unseen script, and may be no lock")
         } else if self.longest_ttl_ms.is_none() {
             Some("no ttl was seen, and it may be no lock")
@@ -300,9 +277,7 @@ impl Surveyed {
         }
 
         if self.uses.contains(&Use::Data) {
-            self.verdict = Verdict::Refused("its keys are used as data, with commands such as INCR or MGET".into());
-        } else if self.uses.contains(&Use::MixedDelete) {
-            self.verdict = Verdict::Refused("its keys are deleted in one command with other keys".into());
+            self.verdict = Verdict::Refused("its keys are used as data, with commands such as INCR or MSET".into());
         } else if self.unseen.iter().any(|digest| !texts.knows(*digest)) {
             self.verdict = Verdict::Unseen;
         }
@@ -360,6 +335,10 @@ impl RelayedCall<'_> {
         let judge = || -> Result<_, CommandError> {
             if let Some(renewals) = adopt.read_renewals(words, usize::MAX, &scratch) {
                 return renewals.map(|_| Judged { used: Some(Use::Guarded), ..Judged::default() });
+            }
+
+            if let Some(bulk) = adopt.read_bulk(words, usize::MAX, &scratch) {
+                return bulk.map(|_| Judged::default());
             }
 
             let code = adopt.read(words, usize::MAX, if has_text { &scratch } else { self.texts })?;

@@ -122,6 +122,7 @@
 
 extern crate alloc;
 
+pub mod adoption;
 pub mod backoff;
 pub mod limits;
 pub mod lock;

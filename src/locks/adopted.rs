@@ -20,7 +20,6 @@
 //! | `polling` | lets the waiters for a hash lock share their reads |
 //! | `watch` | tells the watchers of a free key that it was taken |
 //! | `expiry` | makes the records outlive what the client was promised |
-//! | `switch` | stores the switch of a pending pattern |
 //! | `flags` | stores facts about a pattern that end by themselves |
 //! | `key_queue` | serializes this proxy's proposals for one key |
 //!
@@ -63,7 +62,6 @@ mod polling;
 mod proposal;
 mod recent;
 mod renewing_take;
-mod switch;
 mod take;
 mod unconfirmed;
 mod watch;
@@ -74,6 +72,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
+use redlock_core::adoption::Reach;
 use tokio::time::{sleep, timeout};
 
 use self::age::AgeQueries;
@@ -144,8 +143,8 @@ pub enum Unserved {
     Later(&'static str),
     /// The transaction was aborted because the lock key has changed since WATCH.
     Aborted,
-    /// The lock is free, and the code [may not take it](LockCode::may_begin) on the primaries.
-    Free,
+    /// The code has had no effect, because it needs this greater [reach](LockCode::reach).
+    Needs(Reach),
 }
 
 impl From<CommandError> for Unserved {
@@ -303,8 +302,16 @@ struct Taking {
     /// The race for the key, after a split vote.
     contest: Option<Box<Contest>>,
     has_attempted: bool,
+    /// Whether only its reach has kept it from an attempt.
+    is_deferred: bool,
     /// Whether a [renewing take](renewing_take) has left the holder time for its release.
     has_yielded: bool,
+}
+
+impl Taking {
+    fn has_tried(&self) -> bool {
+        self.has_attempted || self.is_deferred
+    }
 }
 
 impl<'a> Execution<'a> {
@@ -346,7 +353,7 @@ impl<'a> Execution<'a> {
         loop {
             match tried {
                 Ok(Some(served)) => {
-                    if self.taking.has_attempted && served.evaluated.change == KeyChange::Nothing {
+                    if self.taking.has_tried() && served.evaluated.change == KeyChange::Nothing {
                         self.count_refusal();
                     }
                     return Ok(served);
@@ -407,7 +414,8 @@ impl<'a> Execution<'a> {
             return Ok(Some(served));
         }
 
-        if !self.code.may_begin {
+        if self.code.reach < Reach::Begin {
+            self.taking.is_deferred = true;
             return Ok(None);
         }
         let Ok(on_own) = self.evaluate(Some(&HeldKey::by_value(value.clone(), 0))) else { return Ok(None) };
@@ -496,8 +504,8 @@ impl<'a> Execution<'a> {
         }
         let evaluated = self.evaluate(None)?;
         if matches!(evaluated.change, KeyChange::Take(..)) {
-            if !self.code.may_begin {
-                return Err(Unserved::Free);
+            if self.code.reach < Reach::Begin {
+                return Err(Unserved::Needs(Reach::Begin));
             }
             self.join_race();
         }
@@ -619,7 +627,7 @@ impl<'a> Execution<'a> {
                 }
                 None => (Proposal::Confirm, None),
             },
-            Err(error) if state.is_chosen() => return Err(error),
+            Err(error) if state.is_chosen() || matches!(error, Unserved::Needs(_)) => return Err(error),
             Ok(None) | Err(_) => (Proposal::Confirm, None),
         };
 
@@ -781,6 +789,11 @@ impl<'a> Execution<'a> {
         }
         if evaluated.replaces_holder && self.code.protects_holder {
             return Err(CommandError::AdoptedHolder(shown(self.code.resource.as_bytes())).into());
+        }
+        if self.code.reach < Reach::Prolong
+            && matches!(evaluated.change, KeyChange::Renew(_) | KeyChange::Overwrite(..))
+        {
+            return Err(Unserved::Needs(Reach::Prolong));
         }
         Ok(Some(evaluated))
     }

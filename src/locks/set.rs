@@ -6,6 +6,7 @@ mod apply;
 mod checks;
 mod key_scan;
 mod listener;
+mod patterns;
 pub mod refill;
 mod sealing;
 mod view;

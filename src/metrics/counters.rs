@@ -168,12 +168,6 @@ counters! {
     Counter adopted_renewals_undecided,
     /// Commands on adopted keys that ran on the upstream, because their lock lives there.
     Counter adopted_upstream_commands,
-    /// Commands on adopted keys for which the upstream could not be asked, or could not store a shadow.
-    Counter adopted_without_shadow,
-    /// Other proxies that lack one of this proxy's adopted patterns.
-    Gauge adopt_differing_proxies,
-    /// Adopted patterns that may have locks on the upstream.
-    Gauge adopt_patterns_on_upstream,
     /// Lock commands and scripts, such as SET NX PX, that were relayed to the upstream because their key is not
     /// adopted.
     Counter unadopted_locks,

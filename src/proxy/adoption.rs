@@ -4,15 +4,13 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `patterns` | Learns from the listing on the primaries how each pattern is treated; the `peers` say when it has changed |
 //! | `interceptor` | Takes a client's requests on adopted keys from the relay, and groups them into transactions |
-//! | `survey` | Notes the lock code that is relayed, for `adopt list` |
-//! | `run`, `watchdog` | Run a request, and build one server's reply from each lock's `outcome` |
-//! | `placing` | Finds where a lock lives with the `guard`, whose `permissions` are kept, and updates its shadow |
-//! | `native` | Keeps `RLOCK` from granting a lock that lives on the upstream |
-//! | `switches` | Decides where a pattern's new locks begin, from what the `peers` say and a `probe` finds |
-//! | `startup` | Keeps a proxy from starting without a pattern whose locks are held |
-//! | `marks`, `claims` | Keep other facts about a pattern on the primaries |
-//! | `rehearsals`, `report` | Serve `adopt switch` |
+//! | `run`, `bulk`, `watchdog` | Run a request, and build one server's reply from each lock's `outcome` |
+//! | `placing` | Finds where a lock lives with the `guard`, and updates its shadow. On the upstream, its code is `enclosed` |
+//! | `claims` | Keeps a pattern in one database |
+//! | `native` | Keeps `RLOCK` from granting a lock that a `probe` finds on the upstream |
+//! | `relayed`, `report` | Note the lock code that is relayed, and serve `adopt list` |
 //! | `warnings` | Counts and logs |
 //!
 //! # Differences from one Redis server
@@ -20,7 +18,7 @@
 //! The manual has the main ones. These are rarer:
 //!
 //! - The reply to a refused acquisition may show the ttl or value of another that is in flight, even if that fails too.
-//!   So may a read, while a take on the upstream races with an `RLOCK`.
+//!   If a take on the upstream races with an `RLOCK`, both may be refused.
 //! - A command that returns `TRYAGAIN` takes effect once or not at all, and a release may do so after the reply.
 //! - A lock lasts at least its ttl. Unless the primaries stall, it outlasts that by at most the allowance for clock
 //!   drift, plus 50 ms or three round trips.
@@ -37,6 +35,8 @@
 //! - A shadow is never shortened. After a lock's expiry was brought forward, the key cannot be taken on the upstream
 //!   until the earlier ttl has passed, not even through a proxy.
 //! - `FLUSHALL` deletes only the shadows. To clear leftover locks, list them with `RLOCKS MATCH`, and `DEL` each.
+//! - `DEL`, `UNLINK`, `EXISTS` and `MGET` of several keys are not atomic, and take up to 1,024 locks. In a transaction they
+//!   cannot mix locks and data.
 //! - A module's command is rejected if its first argument matches a pattern. Otherwise it is relayed at any size, and
 //!   neither sees nor changes a lock.
 //! - A transaction that watches a lock must not watch or change any other key. It may `PUBLISH`, which returns 0. If
@@ -50,29 +50,24 @@
 //! - A shadow may outlast its lock. While a command runs, and after a proxy's crash, its `PTTL` is `max_ttl_ms` plus 10
 //!   s, for which a Redisson waiter that bypasses the proxy may sleep.
 //! - A database keeps a pattern until twice `max_ttl_ms` after its last lock. A lock in another database gets an error
-//!   while the first holds the same name.
-//! - Without the upstream, a pattern that may have locks there fails all commands except a successful release. A lock
-//!   without an expiry that was seen there counts for a day. A connected user of the upstream keeps the locks that this
-//!   proxy has seen it change, or the whole pattern if its ACL matches the pattern's text.
+//!   while the first holds the same name, and always without shadows.
 //! - With `adopt_shadows: false`, a lock without an expiry is refused.
 //! - Without the upstream's password, its cluster mode is detected only at a client's first `CLUSTER` command.
 
+mod bulk;
 mod claims;
-pub(crate) mod guard;
+mod enclosed;
+mod guard;
 mod interceptor;
-mod marks;
 mod native;
 mod outcome;
+mod patterns;
 mod peers;
-mod permissions;
 mod placing;
 mod probe;
-mod rehearsals;
-pub(crate) mod report;
+mod relayed;
+mod report;
 mod run;
-mod startup;
-mod survey;
-mod switches;
 mod warnings;
 mod watchdog;
 
@@ -82,29 +77,26 @@ use redlock_adopt::{Adopt, ScriptTexts, Survey};
 use redlock_locks::adopted::AdoptedLocks;
 use redlock_locks::coordinator::Coordinator;
 use redlock_locks::primary::MaxTtl;
+use redlock_locks::set::Primaries;
 use redlock_metrics::counters::Counters;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use self::interceptor::Interceptor;
+use self::patterns::Patterns;
 use self::peers::Peers;
-use self::permissions::Permissions;
 use self::probe::UpstreamProbe;
-use self::rehearsals::Rehearsals;
 pub(crate) use self::run::{AdoptedReply, Outcome, run};
-pub use self::startup::MissingPattern;
-use self::switches::Switches;
 use self::warnings::LogOnce;
 use crate::config::{Config, Limits};
 use crate::limits::SURVEY_PERIOD;
 use crate::relay::Upstreams;
-use crate::relay::client::Intercept;
 
-/// A proxy without patterns has one too, since it surveys relayed locks, and the other proxies must know of it.
+/// A proxy without patterns has one too, since it surveys relayed locks, and follows the patterns of other proxies.
 #[derive(Clone)]
 pub(crate) struct Adoption {
-    /// `None` if no keys are adopted or pending.
-    adopt: Option<Arc<Adopt>>,
+    patterns: Arc<Patterns>,
+    /// Whether any patterns are configured, and have shadows.
+    has_shadowed_patterns: bool,
     limits: Limits,
     max_ttl: MaxTtl,
     coordinator: Arc<Coordinator>,
@@ -114,35 +106,28 @@ pub(crate) struct Adoption {
     scripts: Arc<ScriptTexts>,
     survey: Arc<Survey>,
     peers: Arc<Peers>,
-    /// Held during a roll call, since every proxy answers it.
-    roll_call: Arc<tokio::sync::Mutex<()>>,
-    switches: Arc<Switches>,
-    rehearsals: Arc<Rehearsals>,
-    permissions: Arc<Permissions>,
+    upstream: Arc<UpstreamProbe>,
     log_once: Arc<LogOnce>,
 }
 
 impl Adoption {
-    /// `name` identifies this proxy to the others.
     pub(crate) fn new(
         config: &Config,
         coordinator: &Arc<Coordinator>,
         counters: &Arc<Counters>,
         max_ttl: &MaxTtl,
         upstreams: Option<Arc<Upstreams>>,
-        name: String,
     ) -> Arc<Self> {
         let locks = AdoptedLocks::new(coordinator);
         let scripts = Arc::default();
-        let adopt = config.adopt.clone().unwrap_or_default();
-
-        let probe = UpstreamProbe::new(config.upstream.as_ref(), upstreams);
-        let switches = Switches::new(&locks, &adopt, max_ttl, probe);
-        let rehearsals = Rehearsals::new(&locks, &adopt, max_ttl.clone());
-        let peers = Peers::new(&locks, counters, &scripts, &switches, &rehearsals, adopt, name);
+        let own: Arc<Adopt> = config.adopt.clone().unwrap_or_default();
+        let has_shadowed_patterns = own.has_shadows;
+        let patterns = Patterns::new(&locks, own, max_ttl);
 
         Arc::new(Self {
-            adopt: config.adopt.clone(),
+            peers: Peers::new(coordinator, &scripts, &patterns),
+            patterns,
+            has_shadowed_patterns,
             limits: config.limits,
             max_ttl: max_ttl.clone(),
             coordinator: Arc::clone(coordinator),
@@ -150,11 +135,7 @@ impl Adoption {
             counters: Arc::clone(counters),
             scripts,
             survey: Arc::default(),
-            peers,
-            roll_call: Arc::default(),
-            switches,
-            rehearsals,
-            permissions: Arc::default(),
+            upstream: Arc::new(UpstreamProbe::new(upstreams)),
             log_once: Arc::default(),
         })
     }
@@ -168,13 +149,10 @@ impl Adoption {
         &self.locks
     }
 
+    /// Whether the proxy has or follows a pattern.
+    #[inline]
     pub(crate) fn has_patterns(&self) -> bool {
-        self.adopt.is_some()
-    }
-
-    /// Returns the interceptor for a new client, if there are patterns.
-    pub(crate) fn interceptor(self: &Arc<Self>) -> Option<Box<dyn Intercept>> {
-        Some(Box::new(Interceptor::new(Arc::clone(self), Arc::clone(self.adopt.as_ref()?))))
+        self.patterns.has_any()
     }
 
     /// Returns the task that must run for as long as locks are served.
@@ -183,10 +161,15 @@ impl Adoption {
     }
 
     /// Starts the tasks of a proxy that has an upstream.
-    pub(crate) fn start(&self, tasks: &mut JoinSet<()>) {
-        let clock = self.coordinator.clock();
-        tasks.spawn(clock.host(Arc::clone(&self.peers).run()));
-        tasks.spawn(clock.host(Arc::clone(&self.switches).run(Arc::clone(&self.counters))));
+    pub(crate) fn start(&self, primaries: &Arc<Primaries>, tasks: &mut JoinSet<()>) {
+        let (clock, peers) = (self.coordinator.clock(), Arc::clone(&self.peers));
+        tasks.spawn(clock.host(Arc::clone(&peers).run()));
+        if self.coordinator.has_primaries() {
+            tasks.spawn(clock.host(Arc::clone(&self.patterns).run(Arc::clone(primaries), move || peers.call())));
+        }
+        if self.has_shadowed_patterns {
+            tasks.spawn(clock.host(Arc::clone(&self.upstream).compare_with_primaries(Arc::clone(&self.locks))));
+        }
 
         let survey = Arc::clone(&self.survey);
         tasks.spawn(clock.host(async move {
@@ -197,9 +180,11 @@ impl Adoption {
         }));
     }
 
-    /// Finds out where new locks begin, so that the first clients need not wait for that.
+    /// Waits until the proxy knows the patterns in use and has announced its own, or has found no quorum.
     pub(crate) async fn prepare(&self) {
-        self.switches.update_all().await;
+        if self.coordinator.has_primaries() {
+            self.patterns.tried().await;
+        }
     }
 
     /// Tells the other proxies that this one shuts down.

@@ -65,10 +65,8 @@ pub enum LockCommand {
     ApplyPrimaries(ApplyPrimaries),
     /// Lists the locks that are held.
     Rlocks(Rlocks),
-    /// `RLOCKS ADOPTION [pattern]`: lists the locks that are relayed, and the proxies that have the pattern.
-    Adoption(Option<Bytes>),
-    /// `RLOCKS ADOPTION pattern SWITCH | CLEAR`.
-    Switch(Box<adopt::SwitchChange>),
+    /// `RLOCKS ADOPTION`: lists the locks that are relayed, and the adopted ones that live on the upstream.
+    Adoption,
     /// Forcibly releases a lock, whichever client holds it.
     Rbreak(Rbreak),
     /// A command, script or transaction on an adopted key.
@@ -88,26 +86,29 @@ impl LockCommand {
             Self::Rmlock(Rmlock { resources, .. })
             | Self::Rmunlock(Rmunlock { resources, .. })
             | Self::Rmextend(Rmextend { resources, .. }) => Resources::Several(resources.clone()),
-            Self::Rprimaries
-            | Self::CheckPrimaries
-            | Self::ApplyPrimaries(_)
-            | Self::Rlocks(_)
-            | Self::Adoption(_)
-            | Self::Switch(_) => Resources::None,
+            Self::Rprimaries | Self::CheckPrimaries | Self::ApplyPrimaries(_) | Self::Rlocks(_) | Self::Adoption => {
+                Resources::None
+            }
         }
     }
 
     /// Returns whether the command lists or breaks other clients' locks, or changes the set.
     pub fn is_for_operators(&self) -> bool {
-        matches!(
-            self,
-            Self::Rlocks(_) | Self::Rbreak(_) | Self::ApplyPrimaries(_) | Self::Adoption(_) | Self::Switch(_)
-        )
+        matches!(self, Self::Rlocks(_) | Self::Rbreak(_) | Self::ApplyPrimaries(_) | Self::Adoption)
     }
 
-    /// Returns whether it is one of the proxy's own commands on the locks that it names.
-    pub fn is_on_native_locks(&self) -> bool {
-        !matches!(self, Self::Adopted(_) | Self::Rprimaries | Self::CheckPrimaries) && !self.is_for_operators()
+    /// Returns whether the client's user needs rights to the locks that it names. The guard checks those to a lock with a shadow.
+    pub fn needs_key_rights(&self) -> bool {
+        match self {
+            Self::Adopted(command) => command.codes().iter().any(|code| !code.has_shadow),
+            Self::Rprimaries | Self::CheckPrimaries => false,
+            _ => !self.is_for_operators(),
+        }
+    }
+
+    /// Returns whether it only reads adopted locks.
+    pub fn reads_adopted(&self) -> bool {
+        matches!(self, Self::Adopted(command) if command.codes().iter().all(redlock_adopt::LockCode::is_read_only))
     }
 
     /// Returns the command's name in lowercase.
@@ -121,7 +122,7 @@ impl LockCommand {
             Self::Rmextend(_) => rextend::RMEXTEND.name,
             Self::Rinspect(_) => rinspect::RINSPECT.name,
             Self::Rprimaries | Self::CheckPrimaries | Self::ApplyPrimaries(_) => rprimaries::RPRIMARIES.name,
-            Self::Rlocks(_) | Self::Adoption(_) | Self::Switch(_) => rlocks::RLOCKS.name,
+            Self::Rlocks(_) | Self::Adoption => rlocks::RLOCKS.name,
             Self::Rbreak(_) => rbreak::RBREAK.name,
             Self::Adopted(command) => command.name(),
         }

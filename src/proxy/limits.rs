@@ -22,41 +22,22 @@ pub const LINK_REQUESTS: usize = 4_096;
 pub const SURVEY_PERIOD: Duration = Duration::from_secs(10);
 /// Minimum interval between two log messages about accept failures.
 pub const LOG_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the upstream must be silent before an adopted lock goes on without its shadow.
-pub const GUARD_SILENCE: Duration = Duration::from_secs(1);
-/// Guards that one connection may have in flight. Dragonfly answers a long pipeline only at its end, which looks like silence.
-pub const GUARDS_IN_FLIGHT: usize = 64;
-/// How many pairs of a user and a key the proxy remembers the upstream's verdict for.
-pub const KNOWN_PERMISSIONS: usize = 16_384;
 
 /// Maximum number of keys for which one connection remembers that its user on the upstream may write them.
 pub const PROBED_KEYS: usize = 1024;
 /// The least time between a database's claim and its check, in which a rival claim arrives.
 pub const CLAIM_PAUSE: Duration = Duration::from_millis(10);
-/// The longest pause between attempts to scan the upstream for a pattern's locks.
-pub const SCAN_PAUSE_MAX: Duration = Duration::from_mins(10);
-/// How often a command looks for a lock that moves between the upstream and the primaries.
-pub const PLACING_TRIES: u32 = 16;
-/// How long a command that has taken a lock on the upstream waits for an `RLOCK` to withdraw its records.
-pub const NATIVE_ATTEMPT_TIME: Duration = Duration::from_millis(500);
+/// The longest pause between attempts to find out whether the upstream is a primary.
+pub const PROBE_PAUSE_MAX: Duration = Duration::from_mins(10);
 /// How often a waiting `RLOCK` looks whether a lock on the upstream has ended.
 pub const UPSTREAM_LOCK_POLL: Duration = Duration::from_millis(100);
-/// By how much a mark outlasts a lock on the upstream, whose command may be delayed.
-pub const MARK_SLACK: Duration = Duration::from_secs(2);
-/// How long a mark lasts after the last command on a lock without an expiry.
-pub const MARK_MAX_TIME: Duration = Duration::from_hours(24);
-/// How long the flags of a proxy's patterns last: as long as a pattern can stay in use. It is the same for every `max_ttl_ms`, so
-/// the flag that ends last was written last.
-pub const PATTERNS_FLAG_TIME: Duration = Duration::from_hours(4 * 24);
-/// How many keys a primary examines per `SCAN` for a starting proxy. That is rare, and its clients wait for every round trip.
-pub const PATTERN_SEARCH_KEYS: usize = 10_000;
-/// How much earlier a flag may end than one that was written before it, since the primaries' time is only an estimate.
-pub const FLAG_JITTER_MS: u64 = 50;
-/// How long each search of a starting proxy may take, for patterns that it lacks and for their locks.
-pub const PATTERN_SEARCH_TIME: Duration = Duration::from_secs(20);
-/// The minimum time for which the primaries remember that a pattern is in use. Proxies that start within it do not wait for the scan.
-pub const IN_USE_TIME: Duration = Duration::from_mins(20);
-/// Maximum number of other proxies whose patterns are known, and of their messages that are queued.
+/// How many of a pattern's locks on the upstream `adopt list` names.
+pub const UPSTREAM_LOCKS_LISTED: usize = 20;
+/// For how long the primaries remember that a proxy has met a pattern's lock on the upstream.
+pub const MET_TIME: Duration = Duration::from_hours(7 * 24);
+/// How long a new lock waits for the announcement of its pattern.
+pub const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(5);
+/// Maximum number of other proxies that are known, and of their messages that are queued.
 pub const PEERS: usize = 4_096;
 
 /// How many locks the plan of `RPRIMARIES BEGIN` names.
@@ -66,22 +47,14 @@ pub const PLAN_LISTED_LOCKS: usize = 10;
 pub const PLAN_LISTING_TIME: Duration = Duration::from_secs(2);
 /// Interval at which a proxy repeats its patterns. It is forgotten after three.
 pub const PEER_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a proxy waits for its primaries, when it is asked whether a pending pattern can be switched.
-pub const SWITCH_CHECK_TIME: Duration = Duration::from_secs(5);
-/// How long a proxy waits for the upstream, when it reads its identity or scans it for locks.
-pub const SWITCH_READ_TIME: Duration = Duration::from_secs(2);
-/// How long `adopt switch` waits for clients to resend their scripts.
-pub const SCRIPTS_WAIT_TIME: Duration = Duration::from_secs(10);
-/// The interval at which `adopt switch` polls.
-pub const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Maximum number of a pending pattern's unseen scripts that are judged once their text is known.
-pub const UNSEEN_SCRIPTS: usize = 64;
 /// Maximum number of scripts for which other proxies are being asked.
 pub const SCRIPT_LOOKUPS: usize = 8;
 /// Maximum number of configured keys and patterns of adopted locks.
 pub const ADOPTED_PATTERNS: usize = 256;
 /// How long the proxy waits for a renewal by Redisson's watchdog before it replies. Redisson gives up after 3 s.
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long such a renewal waits for the guard, before it goes on without.
+pub const WATCHDOG_GUARD_TIME: Duration = Duration::from_secs(1);
 /// How long such a renewal is retried in the background: Redisson's default lease. Later calls have replaced it by then.
 pub const WATCHDOG_RETRY_TIME: Duration = Duration::from_secs(30);
 /// Maximum number of configured users.

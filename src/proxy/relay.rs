@@ -117,6 +117,8 @@ pub struct Upstreams {
     cluster_check: Option<ClusterCheck>,
     /// `None` unless keys are adopted and `upstream_down` is `ping`.
     hang_check: Option<HangCheck>,
+    /// Whether keys are adopted without shadows, so that their locks go on without the upstream.
+    has_unshadowed_keys: bool,
     /// Whether keys are adopted, `AUTH` is relayed, and the proxy has not yet warned of that.
     relays_holders_passwords: AtomicBool,
     own_addresses: OnceLock<Vec<Address>>,
@@ -156,6 +158,7 @@ impl Upstreams {
             health: UpstreamHealth::default(),
             needs_own_password: config.answers_auth().into(),
             hang_check: (config.adopt.is_some() && config.upstream_down.answers_ping()).then(HangCheck::default),
+            has_unshadowed_keys: config.adopt.as_ref().is_some_and(|adopt| !adopt.has_shadows),
             relays_holders_passwords: (config.adopt.is_some() && !config.answers_auth()).into(),
             own_addresses: OnceLock::new(),
             sentinel_failures: FailureLog::default(),
@@ -365,6 +368,11 @@ impl Upstreams {
     /// Returns the check that warns if the upstream is in cluster mode, or `None` if `adopt` is not configured.
     pub fn cluster_check(&self) -> Option<&ClusterCheck> {
         self.cluster_check.as_ref()
+    }
+
+    /// Whether the proxy answers `INFO` while the upstream is unreachable.
+    pub(crate) fn stands_in_for_info(&self) -> bool {
+        self.has_unshadowed_keys && self.when_down.answers_ping()
     }
 
     pub(crate) fn has_adopted_keys(&self) -> bool {

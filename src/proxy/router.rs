@@ -11,7 +11,6 @@ use redlock_resp::{Head, Request, Version};
 
 pub use self::rights::{Denied, Patterns, Rights};
 pub(crate) use self::rights::{TURN_SUFFIX, main_lock};
-use crate::command::adopt::SwitchChange;
 use crate::command::table::{
     Action, LocalCommand, LockVerb, {self},
 };
@@ -157,12 +156,7 @@ fn lock_command(verb: LockVerb, arguments: &[Bytes], limits: &CommandLimits) -> 
         LockVerb::Rinspect => Rinspect::parse(arguments, limits).map(LockCommand::Rinspect),
         LockVerb::Rprimaries => LockCommand::parse_rprimaries(arguments),
         LockVerb::Rlocks => match arguments {
-            [word] | [word, _] if word.eq_ignore_ascii_case(b"adoption") => {
-                Ok(LockCommand::Adoption(arguments.get(1).cloned()))
-            }
-            [word, pattern, action] if word.eq_ignore_ascii_case(b"adoption") => {
-                SwitchChange::parse(pattern, action, limits.key_bytes).map(|change| LockCommand::Switch(change.into()))
-            }
+            [word] if word.eq_ignore_ascii_case(b"adoption") => Ok(LockCommand::Adoption),
             _ => Rlocks::parse(arguments, limits).map(LockCommand::Rlocks),
         },
         LockVerb::Rbreak => Rbreak::parse(arguments, limits).map(LockCommand::Rbreak),

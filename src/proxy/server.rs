@@ -29,7 +29,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::machine::Machine;
-pub use crate::adoption::MissingPattern;
 use crate::config::{Address, Changes, Config, Effective, Listen, PrimaryAddress, Sources, Upstream, UpstreamSharing};
 use crate::drain::Drain;
 use crate::limits::{BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, RUN_REFILL_TIME, SPARE_CONNECTIONS};
@@ -141,7 +140,7 @@ impl Started {
     /// # Errors
     ///
     /// A [service](Server::as_service) stops early if its configuration turns out not to fit the set.
-    pub async fn serve(self, shutdown: impl Future<Output = ()>) -> Result<(), Mismatch> {
+    pub async fn serve(self, shutdown: impl Future<Output = ()>) -> Result<(), OtherSlots> {
         let Self { server, service, primaries, notices } = self;
         let Server { config, listeners, admin, addresses, descriptor_limit, renewal, mut reloads } = server;
         let (clock, drain) = (service.clock, &service.drain);
@@ -161,7 +160,7 @@ impl Started {
         }
         let _adoption = tokio::select! {
             biased;
-            adoption = prepare(&service, &primaries, &notices, config.connect_timeout) => adoption?,
+            adoption = prepare(&service, &primaries, &notices, config.connect_timeout) => adoption,
             () = &mut shutdown => return Ok(()),
         };
         started.get_or_init(|| ());
@@ -180,7 +179,7 @@ impl Started {
             tokio::select! {
                 biased;
                 () = &mut shutdown => break Ok(()),
-                refusal = primaries.refusal(), if is_service => break Err(refusal.into()),
+                refusal = primaries.refusal(), if is_service => break Err(refusal),
                 Reload { config, pending } = next(&mut reloads) => {
                     services.reconfigure(&config, max_clients(&config, descriptor_limit));
                     reload_max_ttl(&config, &service.coordinator, &primaries).await;
@@ -203,15 +202,6 @@ impl Started {
         }
         outcome
     }
-}
-
-/// Why a proxy's configuration does not fit what the primaries store.
-#[derive(Debug, thiserror::Error)]
-pub enum Mismatch {
-    #[error(transparent)]
-    Slots(#[from] OtherSlots),
-    #[error(transparent)]
-    Pattern(#[from] MissingPattern),
 }
 
 /// Lets each link make one connection attempt before the first command arrives.
@@ -362,23 +352,22 @@ fn start_reports(
 }
 
 /// Waits for what the first client needs, and returns the tasks for adopted locks. A proxy without patterns has them too, since
-/// the others must know of it.
+/// it follows those of the others.
 async fn prepare(
     service: &Service,
-    primaries: &Primaries,
+    primaries: &Arc<Primaries>,
     notices: &NoticeListeners,
     limit: Duration,
-) -> Result<JoinSet<()>, MissingPattern> {
+) -> JoinSet<()> {
     settle(primaries, notices, limit).await;
     let mut tasks = JoinSet::new();
     if let Some(upstreams) = &service.upstreams {
         let clients = Arc::clone(&service.clients);
         tasks.spawn(service.clock.host(Arc::clone(upstreams).report_hangs(move || clients.wake_all())));
-        service.adoption.check_patterns(primaries, || service.adoption.start(&mut tasks)).await?;
+        service.adoption.start(primaries, &mut tasks);
+        let _ = timeout(limit, service.adoption.prepare()).await;
     }
-
-    let _ = timeout(limit, service.adoption.prepare()).await;
-    Ok(tasks)
+    tasks
 }
 
 /// Raises the soft file descriptor limit to the hard limit. Returns the limit now in effect.

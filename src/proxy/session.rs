@@ -146,9 +146,7 @@ impl Session {
         let registration = service.clients.register_as(id, peer.to_string(), local_address, service.clock.now());
         let presence = Arc::new(ClientPresence::of(registration.handle()));
         let arrivals = service.adoption.has_patterns().then(Box::default);
-        let relay = service.upstreams.clone();
-        let relay =
-            relay.map(|upstreams| UpstreamRelay::new(upstreams, &service.limits, service.adoption.interceptor()));
+        let relay = service.upstreams.clone().map(|upstreams| UpstreamRelay::new(upstreams, &service.limits));
         let (user_updates, users) = UserUpdates::subscribe(&service.users);
         Self {
             connection: Connection::new(registration, users),
@@ -204,7 +202,7 @@ impl Session {
                 let Self { service, connection, presence, .. } = &*self;
                 let lock_session = self.locks.lock_session();
                 if queued.command.waits() {
-                    commands.push_waiting(queued.wait_in_queue(service, connection, presence, lock_session));
+                    commands.push_waiting(queued.wait_in_queue(service, connection, presence, lock_session, link));
                 } else {
                     commands.push(queued.execute(service, connection, presence, lock_session, turn, link));
                 }
@@ -295,8 +293,11 @@ impl Session {
 
     /// Records whether input may be waiting in the socket, so that the time of its read is not that of its arrival.
     fn track_backpressure(&mut self) {
+        if !self.service.adoption.has_patterns() {
+            return;
+        }
         let is_reading = self.wants_bytes();
-        let Some(arrivals) = &mut self.client.arrivals else { return };
+        let arrivals = self.client.arrivals.get_or_insert_default();
 
         if !is_reading {
             arrivals.pause(self.service.clock.now());
@@ -480,7 +481,7 @@ impl Session {
         }
 
         match route {
-            Route::Lock(command @ (LockCommand::Adoption(_) | LockCommand::Switch(_))) => self.enter(command, now),
+            Route::Lock(command @ LockCommand::Adoption) => self.enter(command, now),
             Route::Lock(_) if !self.service.coordinator.has_primaries() => {
                 self.reply(&CommandError::NoPrimaries.into());
             }
@@ -611,9 +612,10 @@ impl Session {
 
     /// Returns the link to the upstream for a command that may concern an adopted lock.
     fn link_for(&mut self, command: &LockCommand) -> Option<UpstreamLink> {
-        use LockCommand::{Adopted, Rbreak, Rinspect, Rlocks, Switch};
-        let may_ask = matches!(command, Adopted(_) | Rbreak(_) | Rinspect(_) | Rlocks(_) | Switch(_));
-        self.relay.as_mut().filter(|_| may_ask && self.service.adoption.has_patterns()).map(|relay| relay.link())
+        let needs_link = matches!(command, LockCommand::Adopted(_) | LockCommand::Adoption)
+            || self.service.adoption.must_look_upstream(command);
+        let relay = self.relay.as_mut();
+        needs_link.then(|| relay.map_or_else(UpstreamLink::unconnected, |relay| relay.link(&self.connection)))
     }
 
     /// Returns the next lock command that may start.
@@ -711,7 +713,7 @@ impl Session {
             limits: &service.limits,
             command_limits: &service.command_limits,
             counters: &service.counters,
-            observer: &*service.adoption,
+            observer: &service.adoption,
             connection,
             has_replies: !replies.is_empty(),
             unwritten_bytes: replies.unwritten_bytes(),

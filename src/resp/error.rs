@@ -114,10 +114,18 @@ pub enum CommandError {
     #[error("ERR invalid token: 1 to {TOKEN_BYTES} bytes")]
     Token,
     /// The value that an application writes to an adopted key is too long.
-    #[error("ERR value is too long for an adopted lock: at most {ADOPTED_VALUE_BYTES} bytes")]
+    #[error("REFUSED value is too long for an adopted lock: at most {ADOPTED_VALUE_BYTES} bytes")]
     AdoptedValue,
+    /// The key of an adopted lock has more than this many bytes.
+    #[error("REFUSED key is too long for an adopted lock: at most {0} bytes")]
+    AdoptedKey(usize),
+    /// A command names more than this many adopted locks.
+    #[error("REFUSED too many adopted locks in one command: at most {0}")]
+    AdoptedKeys(usize),
     /// The command is not supported on an adopted key.
-    #[error("ERR {command} is not run on '{key}': the proxy's setting `adopt` makes that a lock over its primaries")]
+    #[error(
+        "REFUSED {command} is not run on '{key}': the proxy's setting `adopt` makes that a lock over its primaries"
+    )]
     AdoptedCommand {
         /// The name of the refused command, in upper case.
         command: String,
@@ -126,12 +134,12 @@ pub enum CommandError {
     },
     /// A write would leave this adopted key without an expiry.
     #[error(
-        "ERR SET is not run on '{0}' without an expiry: the proxy's setting `adopt` makes that a lock over its primaries"
+        "REFUSED SET is not run on '{0}' without an expiry: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedNoExpiry(String),
     /// A script on an adopted key uses unsupported Lua, or does something other than a lock operation.
     #[error(
-        "ERR script {script} is not run on '{key}', which the proxy's setting `adopt` makes a lock over its primaries: {reason}"
+        "REFUSED script {script} is not run on '{key}', which the proxy's setting `adopt` makes a lock over its primaries: {reason}"
     )]
     AdoptedScript {
         /// The SHA-1 digest of the refused script, in hex.
@@ -144,27 +152,31 @@ pub enum CommandError {
     /// An application's command or script would overwrite this key while it is held through `RLOCK` or a Redlock
     /// library.
     #[error(
-        "ERR '{0}' is held through RLOCK or a Redlock library, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
+        "REFUSED '{0}' is held through RLOCK or a Redlock library, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedOverwrite(String),
     /// Lock code would replace the holder's value under this key, and `adopt_overwrite` is false.
     #[error(
-        "ERR '{0}' is held by another value, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
+        "REFUSED '{0}' is held by another value, and is not overwritten: the proxy's setting `adopt` makes that a lock over its primaries"
     )]
     AdoptedHolder(String),
     /// A script on this adopted key writes data to other keys.
     #[error(
-        "ERR the script is not run on '{0}', which the proxy's setting `adopt` makes a lock over its primaries: its writes to other keys would not be atomic; trim a list that wakes waiters to one element, and save data with a separate command"
+        "REFUSED the script is not run on '{0}', which the proxy's setting `adopt` makes a lock over its primaries: its writes to other keys would not be atomic; trim a list that wakes waiters to one element, and save data with a separate command"
     )]
     AdoptedData(String),
     /// Lock code would break a rule of hash locks. Contains the key and the rule.
-    #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries, which can be a hash only if {1}")]
+    #[error(
+        "REFUSED the proxy's setting `adopt` makes '{0}' a lock over its primaries, which can be a hash only if {1}"
+    )]
     AdoptedHash(String, &'static str),
     /// A string for this adopted key begins like the stored form of a hash lock.
-    #[error(r"ERR the value for '{0}' begins with \0hash\0, which the proxy's setting `adopt` reserves for hashes")]
+    #[error(r"REFUSED the value for '{0}' begins with \0hash\0, which the proxy's setting `adopt` reserves for hashes")]
     AdoptedMark(String),
     /// A script belongs to a lock type of Redisson that cannot be adopted.
-    #[error("ERR Redisson's {name} is not run on '{key}', which the proxy's setting `adopt` makes a lock: {remedy}")]
+    #[error(
+        "REFUSED Redisson's {name} is not run on '{key}', which the proxy's setting `adopt` makes a lock: {remedy}"
+    )]
     AdoptedType {
         /// The name of the lock type.
         name: &'static str,
@@ -174,7 +186,7 @@ pub enum CommandError {
         remedy: &'static str,
     },
     /// A transaction on an adopted key is not supported. Contains the key, and a sentence for the client that says why.
-    #[error("ERR the proxy's setting `adopt` makes '{0}' a lock over its primaries: {1}")]
+    #[error("REFUSED the proxy's setting `adopt` makes '{0}' a lock over its primaries: {1}")]
     AdoptedTransaction(String, &'static str),
     /// A command or script on a lock needs the wall-clock time, as `EXPIREAT` and `TIME` do, but no primary has
     /// reported it yet.
@@ -182,7 +194,7 @@ pub enum CommandError {
     AdoptedClock,
     /// A command or script gives an adopted lock a ttl above `max_ttl_ms`.
     #[error(
-        "ERR invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms; \
+        "REFUSED invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms; \
          {RAISE}"
     )]
     AdoptedTtl {
@@ -194,12 +206,12 @@ pub enum CommandError {
     /// The request exceeds this many bytes before all its keys have been read. It cannot be relayed, because a later
     /// key might be adopted.
     #[error(
-        "ERR a request with several keys and more than {0} bytes is not passed on while the proxy's setting `adopt` makes some keys locks"
+        "REFUSED a request with several keys and more than {0} bytes is not passed on while the proxy's setting `adopt` makes some keys locks"
     )]
     AdoptedKeysUnseen(usize),
     /// The database that has claimed a key's pattern holds a lock of the same name.
     #[error(
-        "ERR the proxy's setting `adopt` holds '{key}' as a lock of database {database}: give each database's locks their own names"
+        "REFUSED the proxy's setting `adopt` holds '{key}' as a lock of database {database}: give each database's locks their own names"
     )]
     AdoptedDatabase {
         /// The lock key on which the command was refused.
@@ -344,7 +356,11 @@ impl CommandError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::NoAuthentication | Self::NoPermission { .. } => ErrorKind::Authentication,
-            Self::KeyTooLong(_) | Self::TooManyKeys | Self::AdoptedKeysUnseen(_) => ErrorKind::Limit,
+            Self::KeyTooLong(_)
+            | Self::TooManyKeys
+            | Self::AdoptedKey(_)
+            | Self::AdoptedKeys(_)
+            | Self::AdoptedKeysUnseen(_) => ErrorKind::Limit,
             _ => ErrorKind::Syntax,
         }
     }
@@ -372,8 +388,8 @@ impl CommandError {
             Self::AdoptedTtl { .. } => "raise `max_ttl_ms`, or ask for a shorter lock",
             Self::AdoptedValue => "store less in the lock, or leave the key out of `adopt`",
             Self::AdoptedKeysUnseen(_) => "raise `limits.request_bytes`, or split the request",
-            Self::TooManyKeys => "delete fewer locks in one command",
-            Self::KeyTooLong(_) => "raise `limits.key_bytes`, or shorten the key",
+            Self::AdoptedKeys(_) => "name fewer locks in one command",
+            Self::AdoptedKey(_) => "raise `limits.key_bytes`, or shorten the key",
             _ => return None,
         })
     }

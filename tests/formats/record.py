@@ -434,9 +434,12 @@ SCENES = [
     (lowering, (0, 10)),
 ]
 
+# The scenes that later releases cannot play, and the first of those releases.
+REMOVED = {switch: (0, 11)}
+
 print(f"# The keys that redlock-proxy {RELEASE} has stored, as printed by record.py. Never edit this file.")
 for play, first in SCENES:
-    if VERSION >= first:
+    if VERSION >= first and not (play in REMOVED and VERSION >= REMOVED[play]):
         with Scene() as scene:
             play(scene)
         print(f"\nscene {play.__name__}", *scene.claims, sep="\n")

@@ -8,7 +8,7 @@ use support::from_environment;
 
 use crate::generator::{generate, generate_mixed, generate_small, generate_with_upstream, is_routine};
 use crate::hosts::B;
-use crate::oracles::{Oracle, Verdict};
+use crate::oracles::Verdict;
 use crate::report::explain;
 use crate::schedule::{Event, Schedule};
 use crate::world::run;
@@ -47,14 +47,6 @@ const ENOUGH_WITH_UPSTREAM: &[(&str, u64)] = &[
     ("calm lock commands", 50_000),
 ];
 
-/// Seeds whose worlds with an upstream show a fault of today's adoption. `directed::upstreams` has the shortest form of each.
-const KNOWN: [(Oracle, &[u64]); 2] = [
-    // A command goes on without the guard's answer, or a watchdog's renewal fails at `maxmemory`.
-    (Oracle::OneRedis, &[77, 157, 406, 472, 586, 868, 991, 1_079, 1_499]),
-    // A proxy lacks the pattern of a held lock.
-    (Oracle::Start, &[46, 152, 230, 292, 337, 406, 434, 446, 812, 899, 938]),
-];
-
 /// Returns a seed's world, if it has one of this kind.
 type Generator = fn(u64) -> Option<Schedule>;
 
@@ -86,8 +78,8 @@ fn verdicts(generator: Generator) -> BTreeMap<u64, Verdict> {
     })
 }
 
-/// Runs the worlds, and panics at the first violation that is not `known`. Returns their verdicts.
-fn check_worlds(generator: Generator, known: &[(Oracle, &[u64])]) -> Vec<Verdict> {
+/// Runs the worlds, and panics at the first violation. Returns their verdicts.
+fn check_worlds(generator: Generator) -> Vec<Verdict> {
     let (verdicts, mut total) = (verdicts(generator), Verdict::default());
     for verdict in verdicts.values() {
         verdict.counts.iter().for_each(|(what, count)| *total.counts.entry(what).or_default() += count);
@@ -99,9 +91,7 @@ fn check_worlds(generator: Generator, known: &[(Oracle, &[u64])]) -> Vec<Verdict
     }
 
     for (seed, verdict) in &verdicts {
-        let is_known = |oracle| known.iter().any(|(other, seeds)| *other == oracle && seeds.contains(seed));
-        if let Some(violation) = verdict.violations.iter().filter(|it| !is_known(it.oracle)).min_by_key(|it| it.oracle)
-        {
+        if let Some(violation) = verdict.violations.iter().min_by_key(|it| it.oracle) {
             let again = format!("REDLOCK_SEED={seed} cargo test --package simulation random_worlds");
             println!("{}", explain(&generator(*seed).expect("it has run"), violation));
             panic!("{violation}\nagain: {again}");
@@ -124,7 +114,7 @@ fn random_worlds_keep_every_guarantee() {
         let is_wanted = from_environment("REDLOCK_ROUTINE").is_none_or(|only| (only != 0) == is_routine(seed));
         is_wanted.then(|| generate(seed))
     };
-    let verdicts = check_worlds(generator, &[]);
+    let verdicts = check_worlds(generator);
     if from_environment("REDLOCK_ROUTINE").is_some() {
         return;
     }
@@ -139,15 +129,15 @@ fn random_worlds_keep_every_guarantee() {
 
 #[test]
 fn random_worlds_with_an_upstream_keep_every_guarantee() {
-    check_counts(&check_worlds(generate_with_upstream, &KNOWN), ENOUGH_WITH_UPSTREAM);
+    check_counts(&check_worlds(generate_with_upstream), ENOUGH_WITH_UPSTREAM);
 }
 
-/// A seed that passes must leave the list, so that its fault cannot return unnoticed.
+/// In these, Redisson's watchdog renews a lock at `maxmemory`. The first 1,000 seeds have no such world.
 #[test]
-fn known_seeds_still_fail() {
-    for (oracle, seed) in KNOWN.iter().flat_map(|(oracle, seeds)| seeds.iter().map(move |seed| (*oracle, *seed))) {
+fn worlds_with_a_full_upstream_keep_every_guarantee() {
+    for seed in [1_079, 1_499] {
         let violations = run(&generate_with_upstream(seed).expect("it has one")).verdict.violations;
-        assert!(violations.iter().any(|it| it.oracle == oracle), "seed {seed} no longer violates {oracle:?}");
+        assert!(violations.is_empty(), "seed {seed}: {violations:?}");
     }
 }
 

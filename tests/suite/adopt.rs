@@ -5,8 +5,9 @@ use support::{
     Feature, Fleet, Kind, LockState, Patterns, Proxy, ProxyOptions, Random, Server, ServerOptions, Value, unique_key,
 };
 
-use crate::common::{PROXY, from_environment, patient, voters};
+use crate::common::{PROXY, from_environment, patient, start, voters};
 
+mod bulk;
 mod cluster;
 mod costs;
 mod exclusion;
@@ -35,7 +36,7 @@ fn adopting<A: Into<String>>(primaries: impl IntoIterator<Item = A>, upstream: &
     patient(primaries).argument("--upstream").argument(upstream.address()).set("adopt", pattern_for(upstream))
 }
 
-/// Returns a spelling of `lock:*` that is this upstream's own, since tests that share primaries would share a pattern's mark.
+/// Returns a spelling of `lock:*` that is this upstream's own, since tests that share primaries would share a pattern's flags.
 fn pattern_for(upstream: &Server) -> String {
     format!("lock[:{}]*", upstream.port())
 }
@@ -69,6 +70,13 @@ async fn with_long_locks(kind: Kind) -> (Fleet, Server, Proxy) {
     (primaries, upstream, proxy)
 }
 
+/// Starts dedicated primaries, an upstream, and a proxy whose locks do not need that upstream.
+async fn without_shadows(kind: Kind) -> (Fleet, Server, Proxy) {
+    let (primaries, upstream) = (Fleet::start(kind, 3).await, Server::start(kind, ServerOptions::default()).await);
+    let proxy = start(adopting(primaries.addresses(), &upstream).set("adopt_shadows", false)).await;
+    (primaries, upstream, proxy)
+}
+
 /// Like [`with_long_locks`], with settings that `REDLOCK_SEED` and `stream` draw, under which `lock:*` is in `state`.
 async fn with_drawn_settings(kind: Kind, state: LockState, stream: u64) -> (Fleet, Server, Proxy) {
     let random = &mut Random::stream(from_environment("REDLOCK_SEED").unwrap_or(0), 4 * stream + state as u64);
@@ -79,7 +87,6 @@ async fn with_drawn_settings(kind: Kind, state: LockState, stream: u64) -> (Flee
     let options = adopting(primaries.addresses(), &upstream).set("max_ttl_ms", 86_400_000);
     let proxy = Proxy::start(PROXY, patterns.configure(options)).await;
     voters(&proxy, 3).await;
-    patterns.switch(&proxy).await;
     (primaries, upstream, proxy)
 }
 

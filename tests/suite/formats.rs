@@ -247,18 +247,15 @@ async fn a_clock_step_still_holds_grants_back() {
 }
 
 #[tokio::test]
-async fn a_pending_pattern_stays_switched() {
+async fn a_stored_switch_and_its_flags_are_ignored() {
     for scene in Scene::all("switch") {
-        let mut set = Opened::new(scene).await;
-        // A move whose switch is only on the upstream must be finished with the upgrade.
-        let mut setting = "adopt";
-        if set.fleet[0].exists("redlock-proxy:fence:redlock-proxy:watched:redlock-proxy:switch:lock:*").await {
-            // The copy on the primaries must suffice.
-            set.fleet[3].flushall().await;
-            setting = "adopt_pending";
+        let set = Opened::new(scene).await;
+        for (key, pending) in [("lock:relayed", "other:*"), ("lock:pending", "lock:*")] {
+            let proxy = start(set.options().set("adopt_pending", pending)).await;
+            call(&proxy, &format!("SET {key} me NX PX {HOUR}")).await;
+            assert_eq!(set.fleet[3].get(key).await.as_deref(), Some("me"));
         }
-        let proxy = start(set.options().set(setting, "lock:*")).await;
-        assert_locks_go_on(&proxy, &set.scene).await;
+        assert_locks_go_on(&set.proxy().await, &set.scene).await;
     }
 }
 

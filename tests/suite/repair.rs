@@ -230,7 +230,10 @@ async fn one_renewal_through_any_proxy_repairs_a_lock() {
 #[apply(simulated)]
 async fn a_release_during_a_repair_leaves_nothing_behind() {
     let set = Set::start(Kind::any()).await;
-    let guards = async || set.fleet[2].command(&["KEYS", "redlock-proxy:repair:*"]).await.items().len();
+    let guards = async || {
+        let keys = set.fleet[2].command(&["KEYS", "redlock-proxy:repair:*"]).await;
+        keys.items().iter().filter(|key| key.text() != "redlock-proxy:repair:patterns").count()
+    };
     for releasing in &set.proxies {
         let lock = Held::take(&set.proxies[0], LOCKS[0]).await;
         set.fleet[2].del(lock.name).await;

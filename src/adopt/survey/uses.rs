@@ -17,23 +17,20 @@ pub(super) enum Use {
     Overwrite,
     /// A command that no lock library sends, and that adoption refuses.
     Data,
-    /// A deletion together with keys that are no locks, which adoption refuses.
-    MixedDelete,
 }
 
 impl Use {
-    const ALL: [Self; 6] = [Self::Guarded, Self::Delete, Self::Read, Self::Overwrite, Self::Data, Self::MixedDelete];
+    const ALL: [Self; 5] = [Self::Guarded, Self::Delete, Self::Read, Self::Overwrite, Self::Data];
 
     pub(super) fn of(head: &Head) -> Option<Self> {
         Some(match (head.word(0), head.words) {
-            (b"get" | b"mget", 2) => Self::Read,
+            (b"get" | b"mget", _) => Self::Read,
             (b"set" | b"setex" | b"psetex", _) => Self::Overwrite,
             (b"del" | b"unlink", _) => Self::Delete,
             (b"delex", 4) | (b"delifeq", _) => Self::Guarded,
-            (
-                b"mget" | b"mset" | b"incr" | b"incrby" | b"incrbyfloat" | b"decr" | b"decrby" | b"append" | b"persist",
-                _,
-            ) => Self::Data,
+            (b"mset" | b"incr" | b"incrby" | b"incrbyfloat" | b"decr" | b"decrby" | b"append" | b"persist", _) => {
+                Self::Data
+            }
             _ => return None,
         })
     }

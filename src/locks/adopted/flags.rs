@@ -17,8 +17,6 @@ const NO_CLOCK: &str = "NOQUORUM no primary has told the right time yet";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flag {
     pub left: Duration,
-    /// In Unix time.
-    pub end_ms: u64,
     /// That of the write which lasts longest.
     pub label: u32,
 }
@@ -48,7 +46,6 @@ impl AdoptedLocks {
         let end_ms = number.value() / u64::from(FLAG_LABELS);
         Ok(Some(Flag {
             left: Duration::from_millis(end_ms.saturating_sub(self.coordinator.wall_clock_ms().ok_or(NO_CLOCK)?)),
-            end_ms,
             label: (number.value() % u64::from(FLAG_LABELS)).try_into().unwrap_or_default(),
         }))
     }

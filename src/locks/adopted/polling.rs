@@ -88,7 +88,7 @@ impl Execution<'_> {
     pub(super) fn note_refusal(&self, state: &GrantState, asked: Moment) {
         let polled = &self.locks.polled;
         let resource = &self.code.resource;
-        if !self.taking.has_attempted || !self.code.counts() {
+        if !self.taking.has_tried() || !self.code.counts() {
             return;
         }
 

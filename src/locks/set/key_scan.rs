@@ -23,8 +23,6 @@ pub struct ScannedKeys {
     location: Arc<Location>,
     pattern: Vec<u8>,
     prefix_bytes: usize,
-    /// How many keys the server examines for each page.
-    page_keys: usize,
     /// The key names still to be returned, if the primary is a hash slot of a Redis Cluster and one `CLUSTER
     /// GETKEYSINSLOT` listed them all. `None` if `SCAN` is used, or once they have been returned.
     listed: Option<Vec<Bytes>>,
@@ -50,31 +48,17 @@ impl Primaries {
         }
         let pattern = [&escaped(&keys.prefix), pattern].concat();
         let cursor = listed.is_none().then(|| b"0".to_vec());
-        Ok(ScannedKeys {
-            connection,
-            location,
-            pattern,
-            prefix_bytes: keys.prefix.len(),
-            page_keys: SCANNED_KEYS,
-            listed,
-            cursor,
-        })
+        Ok(ScannedKeys { connection, location, pattern, prefix_bytes: keys.prefix.len(), listed, cursor })
     }
 }
 
 impl ScannedKeys {
-    /// Has the server examine this many keys for each page.
-    #[must_use]
-    pub fn examining(self, page_keys: usize) -> Self {
-        Self { page_keys, ..self }
-    }
-
     /// Returns the next page of names, without the configured prefix, or `None` once the scan is complete. A page may
     /// be empty.
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, NoVoteReason> {
         let Some(cursor) = self.cursor.take() else { return Ok(self.listed.take()) };
         let mut scan = redis::cmd("SCAN");
-        scan.arg(cursor).arg("MATCH").arg(&self.pattern).arg("COUNT").arg(self.page_keys);
+        scan.arg(cursor).arg("MATCH").arg(&self.pattern).arg("COUNT").arg(SCANNED_KEYS);
         let (next, keys): (Vec<u8>, Vec<Vec<u8>>) = self
             .location
             .unless_moved(scan.query_async(&mut self.connection))

@@ -1,22 +1,25 @@
 //! Takes one client's requests on adopted locks from the relay, and turns them into lock commands.
 //!
-//! `transaction` collects the commands between `WATCH` or `MULTI` and `EXEC`. `rehearsal` judges the requests on pending keys,
-//! which are relayed.
+//! `transaction` collects the commands between `WATCH` or `MULTI` and `EXEC`. `following` finds the held locks of patterns that other
+//! proxies adopt.
 
-mod rehearsal;
+mod following;
 mod transaction;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redlock_adopt::{Adopt, LockCode, ScriptDigest, Watchdog, shown};
+use redlock_adopt::{Adopt, Bulk, LockCode, ScriptDigest, Watchdog, is_lock_command, shown};
+use redlock_core::adoption::Stage;
 use redlock_core::lock::{Moment, Resource};
 use redlock_resp::{Head, NextWord, Reply, Words};
+use tokio::sync::watch;
 
-use self::rehearsal::{RelayedSequence, asks_for_topology};
+use self::following::Search;
 use self::transaction::LockTransaction;
 use super::Adoption;
 use super::outcome::elements_of;
+use super::patterns::Known;
 use crate::command::adopt::{Adopted, Touch, touches};
 use crate::command::{CommandError, LockCommand};
 use crate::relay::client::mode::ConnectionState;
@@ -24,12 +27,14 @@ use crate::relay::client::{Action, ConnectionView, Intercept, Verdict};
 
 pub(super) struct Interceptor {
     adoption: Arc<Adoption>,
-    adopt: Arc<Adopt>,
+    known: Arc<Known>,
+    updates: watch::Receiver<Arc<Known>>,
     /// The `WATCH` and queued commands on adopted locks for the current or next transaction. `None` if it involves no
     /// such lock.
     transaction: Option<Box<LockTransaction>>,
-    /// `None` unless a pattern is pending.
-    sequence: Option<Box<RelayedSequence>>,
+    search: Search,
+    /// The followed keys that the upstream watches, or has queued commands on.
+    relayed_keys: Vec<Bytes>,
     /// Whether the last relayed request was `MULTI`, so that the upstream's part of the transaction is empty.
     has_relayed_only_multi: bool,
     /// Whether the client has sent a command on an adopted lock.
@@ -46,6 +51,10 @@ impl Intercept for Interceptor {
         is_for_upstream: bool,
         view: ConnectionView<'_>,
     ) -> Verdict {
+        if self.updates.has_changed().unwrap_or(false) {
+            self.known = Arc::clone(&self.updates.borrow_and_update());
+        }
+
         match self.take_transactional(head, view) {
             Some(verdict) => verdict,
             None if is_for_upstream => self.take_adopted(head, input, view),
@@ -62,7 +71,7 @@ impl Intercept for Interceptor {
         let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
         let watched = watched.map(|code| code.resource.clone());
         self.take_lock_code(&name, words, arrived, view).unwrap_or_else(|error| {
-            let key = watched.as_ref().map_or(self.adopt.key_in(words), |key| key.as_bytes());
+            let key = watched.as_ref().map_or(self.known.adopt.key_in(words), |key| key.as_bytes());
             self.adoption.report_refused(Some(view.connection().client()), &name, key, &error);
             Action::Refuse(error)
         })
@@ -72,11 +81,14 @@ impl Intercept for Interceptor {
         if matches!((head.word(0), head.words), (b"exec" | b"quit", _) | (b"discard" | b"reset", 1)) {
             self.transaction = None;
         }
+        if !view.is_watching() && view.state() != ConnectionState::Transaction && head.word(0) != b"watch" {
+            self.relayed_keys.clear();
+        }
+        self.search = Search::Idle;
         self.has_relayed_only_multi = head.word(0) == b"multi";
 
         let idiom = self.adoption.scripts.inspect_relayed(request, head, self.adoption.limits.request_bytes);
-        let has_pending_key = !self.adopt.pending_patterns().is_empty() && self.rehearse(request, head, view);
-        if !has_pending_key {
+        if !self.adoption.survey_pending(head, request, view) {
             self.adoption.survey_relayed(idiom, head, request, view);
         }
     }
@@ -93,13 +105,13 @@ impl Intercept for Interceptor {
         Some(transaction.into_action(elements_of(reply, self.adoption.limits.reply_nesting)?))
     }
 
-    fn on_discarded(&mut self) {
-        self.sequence = None;
+    fn on_routed(&mut self) {
+        self.search = Search::Idle;
     }
 
     /// Libraries must be able to load the script that releases their lock.
     fn stands_in_for(&self, head: &Head) -> bool {
-        (head.word(0), head.word(1), head.words) == (b"script", b"load", 3)
+        (head.word(0), head.word(1), head.words) == (b"script", b"load", 3) && self.adopts()
     }
 
     fn has_guarded_locks(&self) -> bool {
@@ -116,12 +128,15 @@ impl Intercept for Interceptor {
 }
 
 impl Interceptor {
-    pub(super) fn new(adoption: Arc<Adoption>, adopt: Arc<Adopt>) -> Self {
+    pub(super) fn new(adoption: Arc<Adoption>) -> Self {
+        let updates = adoption.patterns.subscribe();
         Self {
+            known: adoption.patterns.known(),
+            updates,
             adoption,
-            adopt,
             transaction: None,
-            sequence: None,
+            search: Search::Idle,
+            relayed_keys: Vec::new(),
             has_relayed_only_multi: false,
             uses_adopted: false,
             has_asked_for_script: false,
@@ -131,26 +146,34 @@ impl Interceptor {
     /// Intercepts a request that names the key of an adopted lock, or is incomplete and still might.
     fn take_adopted(&mut self, head: &Head, input: &mut [u8], view: ConnectionView<'_>) -> Verdict {
         let limit = self.adoption.limits.request_bytes;
-        let relays_all = self.adoption.switches.relays_all();
         if head.word(0) == b"script" {
-            let is_hidden = |digest| !relays_all && !self.adoption.scripts.knows(digest);
+            let is_hidden = |digest| self.serves_own() && !self.adoption.scripts.knows(digest);
             let is_whole = prepare_script_command(input, head, is_hidden);
             return if !is_whole && input.len() <= limit { Verdict::ReadMore } else { Verdict::Pass };
         }
 
-        if asks_for_topology(head) && !relays_all {
+        if asks_for_topology(head) && self.serves_own() {
             return self.refuse_topology(head, view);
         }
 
         // Look no further than the limit, so that a refusal does not depend on how much input has arrived.
         let inspected = input.get(..limit).unwrap_or(input);
-        let touch = if relays_all { Touch::None } else { self.touch(inspected, head, view) };
+        let mut followed = Vec::new();
+        let touch = match self.touch(inspected, head, view, &mut followed) {
+            Touch::Incomplete if input.len() <= limit => return Verdict::ReadMore,
+            Touch::Some => Touch::Some,
+            Touch::Incomplete if self.adopts() => Touch::Incomplete,
+            _ if followed.is_empty() || !is_lock_command(head.word(0)) => Touch::None,
+            _ => match self.is_served(followed, head, view) {
+                Ok(true) => Touch::Some,
+                Ok(false) => Touch::None,
+                Err(wait) => return wait,
+            },
+        };
         self.uses_adopted |= touch == Touch::Some;
 
         match touch {
-            Touch::None if self.adopt.pending_patterns().is_empty() => return Verdict::Pass,
-            Touch::None => return self.prepare_rehearsal(input, head, view).unwrap_or(Verdict::Pass),
-            Touch::Incomplete if input.len() <= limit => return Verdict::ReadMore,
+            Touch::None => return Verdict::Pass,
             _ if !view.can_accept_local() => return Verdict::Wait,
             Touch::Some | Touch::Incomplete => {}
         }
@@ -193,7 +216,7 @@ impl Interceptor {
             return None;
         }
 
-        let digest = self.adopt.missing_script(request, &self.adoption.scripts)?;
+        let digest = self.known.adopt.missing_script(request, &self.adoption.scripts)?;
         self.has_asked_for_script = true;
         let fetch = Arc::clone(&self.adoption.peers).fetch_script(digest);
         Some(Verdict::WaitFor(tokio::spawn(self.adoption.coordinator.clock().host(fetch))))
@@ -203,23 +226,42 @@ impl Interceptor {
     ///
     /// Besides requests that name an adopted key, these are two of Redisson's. The `DEL` of a latch must not depend on the
     /// upstream. Nor must a batch of renewals, even without an adopted lock: after an error Redisson skips its other
-    /// batches.
-    fn touch(&self, bytes: &[u8], head: &Head, view: ConnectionView<'_>) -> Touch {
-        let adopt = &self.adopt;
-        let is_served = |key: &[u8]| adopt.matches(key) && !self.relays(key);
+    /// batches. The keys of patterns that the proxy lacks, and has only `followed`, are collected instead.
+    fn touch(&self, bytes: &[u8], head: &Head, view: ConnectionView<'_>, followed: &mut Vec<Bytes>) -> Touch {
+        let adopt = &self.known.adopt;
+        let mut is_served = |key: &[u8]| {
+            let is_followed = self.known.stage_of(key) != Stage::Relayed;
+            let is_own = is_followed && self.known.is_own(key);
+            followed.extend((is_followed && !is_own).then(|| Bytes::copy_from_slice(key)));
+            is_own
+        };
         let is_alone = || view.state() == ConnectionState::Normal && self.transaction.is_none();
         match head.word(0) {
             b"del" if head.words == 2 && is_alone() => {
                 return touches(bytes, head.words, |key| is_served(key) || adopt.has_latch(key));
             }
-            name @ (b"eval" | b"evalsha") if head.words >= 6 && is_alone() => match Watchdog::is_batch(name, bytes) {
-                Some(true) => return Touch::Some,
-                Some(false) => {}
-                None => return Touch::Incomplete,
-            },
+            name @ (b"eval" | b"evalsha") if head.words >= 6 && is_alone() && self.adopts() => {
+                match Watchdog::is_batch(name, bytes) {
+                    Some(true) => return Touch::Some,
+                    Some(false) => {}
+                    None => return Touch::Incomplete,
+                }
+            }
             _ => {}
         }
         touches(bytes, head.words, is_served)
+    }
+
+    /// Whether the proxy has a pattern in `adopt`.
+    fn adopts(&self) -> bool {
+        !self.known.adopt.patterns().is_empty()
+    }
+
+    /// Whether locks of a configured pattern may be on the primaries.
+    fn serves_own(&self) -> bool {
+        let own = self.adoption.patterns.own();
+        let mut patterns = self.known.patterns.iter().take(own.patterns().len() + own.pending_patterns().len());
+        patterns.any(|pattern| pattern.stage() != Stage::Relayed)
     }
 
     /// Handles a complete request, whose command is `name`.
@@ -230,30 +272,28 @@ impl Interceptor {
         arrived: Option<Moment>,
         view: ConnectionView<'_>,
     ) -> Result<Action, CommandError> {
-        let (adoption, adopt) = (Arc::clone(&self.adoption), Arc::clone(&self.adopt));
-        let Adoption { limits, scripts, coordinator, .. } = &*adoption;
+        let (adoption, known) = (Arc::clone(&self.adoption), Arc::clone(&self.known));
+        let Adoption { limits, scripts, coordinator, patterns, .. } = &*adoption;
+
+        // Another application's patterns must not restrict the code on this proxy's own.
+        let adopt: &Adopt = if patterns.own().key_in(words).is_empty() { &known.adopt } else { patterns.own() };
 
         // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
         let authorize = |codes: &[LockCode]| view.connection().authorize(|rights| rights.check_adopted(codes));
-        let read = || {
-            let mut codes = adopt.read_all(words, limits.key_bytes, scripts)?;
+        let prepare = |mut codes: Vec<LockCode>| {
             for code in &mut codes {
-                if adopt.has_shadows {
-                    code.check_database(view.database())?;
-                }
+                code.check_database(view.database())?;
                 code.arrived = arrived;
                 code.dequeued = Some(coordinator.clock().now());
             }
             authorize(&codes).map(|()| codes)
         };
+        let read = || prepare(adopt.read_all(words, limits.key_bytes, scripts)?);
 
         let is_relayed = view.state() == ConnectionState::Transaction;
         let is_watching = self.transaction.as_ref().is_some_and(|transaction| transaction.watched().is_some());
         match (name, words) {
-            ("exec", _) if is_relayed => {
-                self.sequence = None;
-                Ok(Action::Exec)
-            }
+            ("exec", _) if is_relayed => Ok(Action::Exec),
             _ if is_relayed => read().and_then(|parts| self.transaction.get_or_insert_default().queue(parts)),
             _ if is_watching => self.take_while_watching(name, words, adopt.key_in(words), read),
             ("script", [_, _, text]) => Ok(Action::Reply(Reply::Bulk(scripts.load(text).to_string().into()))),
@@ -264,15 +304,26 @@ impl Interceptor {
                 self.begin_watching(code, view)
             }
             ("del", [_, key]) if adopt.has_latch(key) => Ok(Action::Reply(Reply::Integer(0))),
-            _ => match adopt.read_renewals(words, limits.key_bytes, scripts).transpose()? {
-                Some(mut renewals) => {
-                    renewals.adopted.iter_mut().for_each(|code| code.arrived = arrived);
-                    Ok(run(Adopted::Renewals(renewals)))
+            _ if let Some(renewals) = known.adopt.read_renewals(words, limits.key_bytes, scripts) => {
+                let mut renewals = renewals?;
+                renewals.adopted.iter_mut().for_each(|code| code.arrived = arrived);
+                Ok(run(Adopted::Renewals(renewals)))
+            }
+            _ if let Some(bulk) = known.adopt.read_bulk(words, limits.key_bytes, scripts) => {
+                let bulk = bulk?;
+                if bulk.relayed.is_some() {
+                    view.check_relaying(name)?;
                 }
-                None => read().map(run_standalone),
-            },
+                Ok(run(Adopted::Bulk(Bulk { adopted: prepare(bulk.adopted)?, ..bulk })))
+            }
+            _ => read().map(run_standalone),
         }
     }
+}
+
+/// Whether the reply would tell a cluster client where the nodes are.
+fn asks_for_topology(head: &Head) -> bool {
+    head.word(0) == b"cluster" && matches!(head.word(1), b"slots" | b"shards" | b"nodes")
 }
 
 /// Prepares the `SCRIPT` command at the start of `bytes` for forwarding. Returns `false` if it is incomplete: all of it
@@ -325,5 +376,6 @@ fn run(command: Adopted) -> Action {
 
 /// Runs one lock command outside a transaction. `parts` has one entry per lock that the command names (a `DEL` may name several).
 fn run_standalone(parts: Vec<LockCode>) -> Action {
-    run(<[LockCode; 1]>::try_from(parts).map_or_else(Adopted::Several, |[code]| Adopted::Alone(code)))
+    let several = |adopted| Adopted::Bulk(Bulk { adopted, relayed: None, is_adopted: None });
+    run(<[LockCode; 1]>::try_from(parts).map_or_else(several, |[code]| Adopted::Alone(code)))
 }

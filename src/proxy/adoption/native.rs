@@ -1,33 +1,35 @@
 //! Keeps `RLOCK` and `RMLOCK` from granting an adopted key whose lock lives on the upstream.
 //!
-//! The request writes its records, and then reads the pattern's [mark](super::marks). If that is set, it looks for the lock in
-//! every database of the upstream. A command that takes the lock there reads the primaries afterwards, so at least one of the
-//! two sees the other, and gives up its lock. The proxy's own connections are used, since `RLOCK` needs no rights on the upstream.
+//! The request writes its records, and then looks for the lock in every database of the upstream. A command that takes the lock there
+//! reads the primaries afterwards, so at least one of the two sees the other, and gives up its lock.
+//!
+//! A waiter that finds the lock there keeps its records as a *stand-in* for that holder, and queues behind them. So the waiters have
+//! their usual order, and only one of them polls the upstream.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use redlock_core::lock::{LockKind, Resource};
-use redlock_locks::coordinator::{AcquireRequest, Acquired, ClientPresence};
+use futures_util::FutureExt;
+use redlock_core::lock::{LockKind, Resource, Ttl};
+use redlock_locks::coordinator::{AcquireRequest, Acquired, ClientPresence, Grant, Retry};
 use redlock_resp::Reply;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::Adoption;
-use super::outcome::failure;
-use super::switches::Stage;
 use crate::command::LockCommand;
 use crate::limits::UPSTREAM_LOCK_POLL;
+use crate::relay::client::UpstreamLink;
 
-const UNSEEN: &str = "UPSTREAMDOWN this name matches a pattern of `adopt` that may have locks on the upstream, so the user in \
-    `upstream` must be able to run INFO and scripts there";
+const UNSEEN: &str = "UPSTREAMDOWN this name matches `adopt`, so with shadows its lock needs the upstream, and a user that may run \
+    INFO and scripts there";
 
 impl Adoption {
     /// Whether `command` takes a lock that may live on the upstream.
     #[inline]
     pub(crate) fn must_look_upstream(&self, command: &LockCommand) -> bool {
-        if self.adopt.is_none() {
-            return false;
-        }
         match command {
+            _ if !self.has_shadowed_patterns => false,
             // A permit has a key of its own.
             LockCommand::Rlock(command) if matches!(command.options.kind, LockKind::Semaphore(_)) => false,
             LockCommand::Rlock(command) => self.has_shadow(&command.resource),
@@ -37,63 +39,84 @@ impl Adoption {
     }
 
     fn has_shadow(&self, name: &Resource) -> bool {
-        let has_shadows = self.adopt.as_ref().is_some_and(|adopt| adopt.has_shadows);
-        has_shadows
-            && !self.switches.is_upstream_a_primary()
-            && self.switches.stage_of(name.as_bytes()) != Stage::Relayed
+        let key = name.as_bytes();
+        self.patterns.own().matches(key) && !self.upstream.is_a_primary() && self.patterns.known().is_own(key)
     }
 
     /// Runs such a command. An error is the client's reply.
     pub(crate) async fn acquire(
         &self,
         mut request: AcquireRequest,
+        link: &UpstreamLink,
         client: &Arc<ClientPresence>,
     ) -> Result<Acquired, Reply> {
         let names: Vec<_> = request.resources.iter().filter(|name| self.has_shadow(name)).cloned().collect();
         let deadline = Instant::now() + request.wait;
+        let mut acquired = Arc::clone(&self.coordinator).acquire(request.clone(), Arc::clone(client)).await;
+
         loop {
-            if !self.is_known_as_held(&names).await {
-                request.wait = deadline.saturating_duration_since(Instant::now());
-                let acquired = Arc::clone(&self.coordinator).acquire(request.clone(), Arc::clone(client)).await;
-                if !matches!(acquired, Acquired::Granted(_)) || self.is_free_on_upstream(&names).await? {
-                    return Ok(acquired);
-                }
+            let Acquired::Granted(grant) = acquired else { return Ok(acquired) };
+            if !self.is_held_on_upstream(&names, link).await? {
+                return Ok(Acquired::Granted(grant));
             }
 
-            if Instant::now() >= deadline {
+            request.wait = deadline.saturating_duration_since(Instant::now());
+            if request.wait.is_zero() {
                 return Ok(Acquired::Refused);
             }
-            tokio::select! {
-                biased;
-                () = sleep_until(deadline.min(Instant::now() + UPSTREAM_LOCK_POLL)) => {}
-                () = client.wait_cancelled() => return Ok(client.end_of_wait()),
-            }
+            let attempt = async {
+                // Its own stand-in does not keep such a request waiting.
+                if request.takes_over || request.kind != LockKind::Exclusive {
+                    sleep(UPSTREAM_LOCK_POLL).await;
+                }
+                Arc::clone(&self.coordinator).acquire(request.clone(), Arc::clone(client)).await
+            };
+            acquired = self.stand_in(grant, request.ttl, &names, link, attempt).await;
         }
     }
 
-    /// Spares a holder on the upstream the records of a futile attempt, beside which it could not renew its lock.
-    async fn is_known_as_held(&self, names: &[Resource]) -> bool {
-        for key in names.iter().map(Resource::as_bytes) {
-            let was_marked = self.switches.of(key).any(|pattern| pattern.mark.was_set());
-            if was_marked && self.switches.upstream.has_lock(key).await == Some(true) {
-                return true;
+    /// Keeps `grant` while one of `names` is held on the upstream and `attempt` runs. Returns the attempt's result.
+    async fn stand_in(
+        &self,
+        grant: Grant,
+        ttl: Ttl,
+        names: &[Resource],
+        link: &UpstreamLink,
+        attempt: impl Future<Output = Acquired>,
+    ) -> Acquired {
+        let (resources, token): (Arc<[Resource]>, _) = (grant.resources().cloned().collect(), grant.token().clone());
+        grant.hand_over();
+
+        let keeping = async {
+            let mut renewed = Instant::now();
+            while sleep(UPSTREAM_LOCK_POLL).then(|()| self.is_held_on_upstream(names, link)).await == Ok(true) {
+                if renewed.elapsed() >= Duration::from_millis(ttl.as_millis() / 3) {
+                    renewed = Instant::now();
+                    let (coordinator, resources) = (Arc::clone(&self.coordinator), Arc::clone(&resources));
+                    coordinator.extend_several(None, resources, token.clone(), ttl, Retry::Briefly).await;
+                }
             }
-        }
-        false
+        };
+
+        let mut attempt = pin!(attempt);
+        let ended = tokio::select! {
+            biased;
+            acquired = &mut attempt => Some(acquired),
+            () = keeping => None,
+        };
+
+        let release = Arc::clone(&self.coordinator).release_several(None, resources, token);
+        let rest = async { if let Some(acquired) = ended { acquired } else { attempt.await } };
+        tokio::join!(release, rest).1
     }
 
-    /// The locks' records must be on a quorum.
-    async fn is_free_on_upstream(&self, names: &[Resource]) -> Result<bool, Reply> {
-        let no_quorum = |reason| failure(reason, false);
+    async fn is_held_on_upstream(&self, names: &[Resource], link: &UpstreamLink) -> Result<bool, Reply> {
         for key in names.iter().map(Resource::as_bytes) {
-            self.switches.decide(key).await.map_err(no_quorum)?;
-            let is_marked = self.switches.is_marked(key).await.map_err(no_quorum)?;
-
-            let may_be_held = is_marked || self.switches.stage_of(key) != Stage::Primaries;
-            if may_be_held && self.switches.upstream.has_lock(key).await.ok_or(Reply::Error(UNSEEN.into()))? {
-                return Ok(false);
+            if self.upstream.has_lock(key, &link.options).await.ok_or(Reply::Error(UNSEEN.into()))? {
+                self.patterns.known().note_met(key);
+                return Ok(true);
             }
         }
-        Ok(true)
+        Ok(false)
     }
 }

@@ -1,9 +1,11 @@
 //! What the code of one lock has done, and the replies for it.
 
 use std::fmt::Display;
+use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
 use redlock_adopt::{CountChange, DeferredWrite, KeyChange, LockCode};
+use redlock_core::adoption::Reach;
 use redlock_locks::adopted::{AdoptedLock, Served, Unserved};
 use redlock_locks::coordinator::NoQuorum;
 use redlock_resp::{Reply, ReplyScanner};
@@ -50,13 +52,13 @@ pub(super) fn failure(reason: impl Display, may_be_resent: bool) -> Reply {
     Reply::Error(text.into())
 }
 
-/// Counts the result of `code` on the primaries, and returns its outcome. Returns `None` if it has found the lock free, and
-/// may not take it there.
+/// Counts the result of `code` on the primaries, and returns its outcome. If it has had no effect for lack of
+/// reach, returns the reach that it needs.
 pub(super) fn on_primaries(
     code: &LockCode,
     served: Result<Served, Unserved>,
     adoption: &Adoption,
-) -> Option<KeyOutcome> {
+) -> ControlFlow<KeyOutcome, Reach> {
     let counters = &adoption.counters;
     let no_quorum = |reason: NoQuorum, may_be_resent| {
         counters.adopted_noquorum.increment();
@@ -69,7 +71,7 @@ pub(super) fn on_primaries(
             if evaluated.replaces_holder {
                 adoption.report_overwrite(code.resource.as_bytes());
             }
-            return Some(KeyOutcome {
+            return Break(KeyOutcome {
                 replies: Ok(evaluated.replies),
                 change: evaluated.change,
                 is_repeatable: evaluated.count_change != Some(CountChange::Unlatched),
@@ -77,7 +79,7 @@ pub(super) fn on_primaries(
                 deferred: evaluated.deferred,
             });
         }
-        Err(Unserved::Free) => return None,
+        Err(Unserved::Needs(reach)) => return Continue(reach),
         Err(Unserved::Aborted) => {
             counters.adopted_commands.increment();
             Reply::NullArray
@@ -90,7 +92,15 @@ pub(super) fn on_primaries(
         Err(Unserved::Unrepeatable(reason)) => no_quorum(reason, false),
         Err(Unserved::Later(reason)) => failure(reason, code.may_be_resent()),
     };
-    Some(KeyOutcome::unchanged(Err(reply)))
+    Break(KeyOutcome::unchanged(Err(reply)))
+}
+
+/// Adds two integer replies. If either is an error, returns the first error instead.
+pub(super) fn add(sum: Reply, next: Reply) -> Reply {
+    match (sum, next) {
+        (Reply::Integer(sum), Reply::Integer(next)) => Reply::Integer(sum + next),
+        (Reply::Integer(_), error) | (error, _) => error,
+    }
 }
 
 /// Splits an encoded RESP array into its encoded elements. Returns `None` if `reply` is not an array, is malformed, or

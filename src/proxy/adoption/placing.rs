@@ -1,177 +1,281 @@
-//! Runs the code of one lock where that lock lives.
+//! Runs the code of one lock where that lock lives, by performing the steps of a [`Placing`].
 //!
-//! 1. The guard looks for the lock on the upstream. If it is there, the code runs there too.
-//! 2. Otherwise the code runs on the primaries. If it may take or prolong the lock, the guard has added an entry to its shadow.
-//! 3. Afterwards that entry becomes the grant's, or is dropped. A release drops its grant's entry.
-//! 4. Without the upstream, the code runs without a shadow, unless the pattern has a [mark](super::marks).
-//! 5. Before a lock begins or goes on on the upstream, the pattern is marked, and the primaries must not have the lock.
-//!
-//! The simulation's worlds with an upstream check these rules against one Redis.
+//! After the code has run on the primaries, its command's entry in the shadow becomes the grant's, or is dropped. A release drops its
+//! grant's entry. The simulation's worlds with an upstream check all this against one Redis.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::try_join_all;
-use redlock_adopt::{Guard, KeyChange, LockCode, OnFree, shown};
+use redlock_adopt::{Guard, KeyChange, LockCode, Purpose, shown};
+use redlock_core::adoption::{Entry, Found, Home, OnFree, Placing, Reach, Seen, Stage, Step};
 use redlock_locks::adopted::{Served, Unserved};
 use redlock_locks::coordinator::ClientPresence;
-use redlock_resp::{Reply, parse_integer};
-use tokio::time::{Instant, sleep};
+use redlock_resp::Reply;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Adoption;
-use super::guard::{self, Found};
-use super::outcome::{KeyOutcome, elements_of, failure, on_primaries};
-use super::switches::{Pattern, Stage};
+use super::enclosed::{self, has_record};
+use super::guard::{self, NO_ANSWER, Unguarded};
+use super::outcome::{KeyOutcome, failure, on_primaries};
+use super::patterns::Known;
 use crate::command::CommandError;
-use crate::limits::{
-    ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, NATIVE_ATTEMPT_TIME, PLACING_TRIES, UPSTREAM_HANG_TIME,
-    UPSTREAM_LOCK_POLL,
-};
+use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, ANNOUNCEMENT_TIME, WATCHDOG_GUARD_TIME};
 use crate::relay::client::UpstreamLink;
 
-const NEEDS_UPSTREAM: &str = "UPSTREAMDOWN this pattern may have locks on the upstream, so its commands need that";
-const LOST_UPSTREAM: &str = "UPSTREAMDOWN this lock lives on the upstream; the command may have run";
 const MOVING: &str = "the command was not run, because the lock kept moving between the upstream and the primaries";
+const UNANNOUNCED: &str = "the command was not run, because no quorum has stored its pattern yet";
 const TOO_SLOW: &str = "the command has outlasted its lock's shadow on the upstream";
-const UPSTREAM_IS_PRIMARY: &str = "ERR the upstream is one of the primaries, so an adopted lock and its shadow would be one key: \
-    give it a server of its own, or set `adopt_shadows: false`";
+const UPSTREAM_IS_PRIMARY: &str = "REFUSED the upstream is one of the primaries, so an adopted lock and its shadow would be one \
+    key: give it a server of its own, or set `adopt_shadows: false`";
 
-/// The outcome, or `None` if the lock has moved and the code has had no effect. An error is the client's reply.
-type Placed = Result<Option<KeyOutcome>, Reply>;
+/// The entry of the grants whose ID is unknown. Nothing drops it.
+const UNKNOWN_GRANT: &[u8] = b"unknown";
+
+/// A step ends the command, or shows something. An error is the client's reply.
+type Stepped = Result<ControlFlow<KeyOutcome, Seen>, Reply>;
 
 /// One run of a lock's code.
-struct Placing<'a> {
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
+pub(super) struct Run<'a> {
     code: &'a LockCode,
     link: &'a UpstreamLink,
     adoption: &'a Adoption,
     client: &'a Arc<ClientPresence>,
+    known: Arc<Known>,
     may_lock: bool,
+    takes_free_lock: bool,
+    /// The database that has claimed one of the lock's patterns, if that is not the client's.
+    claimant: Option<u32>,
+    /// The name of the command's entry in the shadow, and its end.
+    entry: Option<(String, Instant)>,
+    /// Whether a full upstream may only have prolonged the shadow, which does not suffice for a new lock.
+    may_lack_entry: bool,
+    is_watchdog: bool,
 }
 
-/// A command's entry in a shadow.
-struct Entry {
-    name: String,
-    ends: Instant,
-}
-
-/// Runs `code` where its lock lives. Without shadows, that is on the primaries.
-pub(super) async fn serve(
-    code: &LockCode,
-    link: Option<&UpstreamLink>,
-    adoption: &Adoption,
-    presence: &Arc<ClientPresence>,
-) -> KeyOutcome {
-    let has_shadows = adoption.adopt.as_ref().is_some_and(|adopt| adopt.has_shadows);
-    if let Some(link) = link.filter(|_| has_shadows) {
-        return place(code, link, adoption, presence).await;
-    }
-
-    // A lock without an expiry can live only on the upstream.
-    let restricted = code.takes_without_expiry(adoption.coordinator.wall_clock_ms()).then(|| code.without_beginning());
-    let max_ttl = adoption.max_ttl.ttl();
-    let served = adoption.locks.serve(restricted.as_ref().unwrap_or(code), max_ttl, presence).await;
-    on_primaries(code, served, adoption).unwrap_or_else(|| {
-        let error = CommandError::AdoptedNoExpiry(shown(code.resource.as_bytes()));
-        adoption.report_refused(None, code.name, code.resource.as_bytes(), &error);
-        KeyOutcome::unchanged(Err(error.into()))
-    })
-}
-
-async fn place(code: &LockCode, link: &UpstreamLink, adoption: &Adoption, client: &Arc<ClientPresence>) -> KeyOutcome {
-    let may_lock = code.may_lock() || code.takes_free_lock(adoption.coordinator.wall_clock_ms());
-    let placing = Placing { code, link, adoption, client, may_lock };
-    let mut placed = Ok(None);
-    for _ in 0..PLACING_TRIES {
-        placed = placing.try_once().await;
-        if !matches!(placed, Ok(None)) {
-            break;
+impl<'a> Run<'a> {
+    pub(super) fn new(
+        code: &'a LockCode,
+        link: &'a UpstreamLink,
+        adoption: &'a Adoption,
+        client: &'a Arc<ClientPresence>,
+    ) -> Self {
+        let takes_free_lock = code.takes_free_lock(adoption.coordinator.wall_clock_ms());
+        let (known, may_lock) = (adoption.patterns.known(), takes_free_lock || code.may_lock());
+        Self {
+            code,
+            link,
+            adoption,
+            client,
+            known,
+            may_lock,
+            takes_free_lock,
+            claimant: None,
+            entry: None,
+            may_lack_entry: false,
+            is_watchdog: false,
         }
     }
 
-    placed.transpose().unwrap_or_else(|| Err(failure(MOVING, code.may_be_resent()))).unwrap_or_else(|reply| {
-        // The client may have pipelined its transaction already.
-        code.watch.iter().for_each(|watch| watch.mark_changed());
-        KeyOutcome::unchanged(Err(reply))
-    })
-}
+    /// Lets the code prolong its lock on the primaries without the guard's answer, since Redisson would not tell the holder of a
+    /// failure.
+    pub(super) fn for_watchdog(self) -> Self {
+        Self { is_watchdog: true, ..self }
+    }
 
-impl Placing<'_> {
-    async fn try_once(&self) -> Placed {
-        let stage = self.adoption.switches.stage_of(self.key());
-        if self.adoption.switches.is_upstream_a_primary() {
+    pub(super) async fn serve(mut self) -> KeyOutcome {
+        // A follower claims a pattern only once it has served one of its locks.
+        self.claimant = self.check_claims(self.may_lock && self.stage() > Stage::Followed).await;
+        let served = if self.code.has_shadow { self.place().await } else { self.serve_unshadowed().await };
+
+        served.unwrap_or_else(|reply| {
+            // The client may have pipelined its transaction already.
+            self.code.watch.iter().for_each(|watch| watch.mark_changed());
+            KeyOutcome::unchanged(Err(reply))
+        })
+    }
+
+    async fn serve_unshadowed(&self) -> Result<KeyOutcome, Reply> {
+        if self.claimant.is_some() {
+            return Err(self.refuse());
+        }
+
+        loop {
+            let home = self.home();
+            let reach = if home == Home::Primaries { Reach::Begin } else { Reach::Prolong };
+            match on_primaries(self.code, self.try_on_primaries(reach).await, self.adoption) {
+                Break(outcome) => return Ok(outcome),
+                Continue(_) if home == Home::Announcing => Box::pin(self.await_announcement()).await?,
+                Continue(_) => return Err(self.refuse()),
+            }
+        }
+    }
+
+    async fn place(&mut self) -> Result<KeyOutcome, Reply> {
+        if self.adoption.upstream.is_a_primary() {
             return Err(Reply::Error(UPSTREAM_IS_PRIMARY.into()));
         }
 
-        let claimant = self.other_database(stage).await;
-        let lacks_expiry = self.may_lock && self.code.takes_without_expiry(self.now_ms());
-        let begins_on_upstream = self.may_lock && (stage <= Stage::Upstream || lacks_expiry || claimant.is_some());
-        let mut entry = (self.may_lock && !begins_on_upstream).then(|| self.new_entry());
-        let mut found = self.guard(entry.as_ref()).await?;
-
-        if let Found::Lock(left) = found {
-            let on_free = if begins_on_upstream { OnFree::Run } else { OnFree::Skip };
-            return Box::pin(self.continue_on_upstream(left, on_free, lacks_expiry, claimant.is_some())).await;
-        }
-        if let Some(database) = claimant {
-            return Box::pin(self.run_in_other_database(database, found, lacks_expiry)).await.map(Some);
-        }
-
-        if begins_on_upstream {
-            if lacks_expiry && self.has_unshadowed_company() {
-                return Err(self.refuse(CommandError::AdoptedNoExpiry(shown(self.key()))));
-            }
-            if found == Found::Unavailable {
-                return Err(Reply::Error(NEEDS_UPSTREAM.into()));
-            }
-
-            // Without a quorum, the code waits for one as any other does.
-            if Box::pin(self.reserve_upstream(lacks_expiry)).await == Ok(true) {
-                return Box::pin(self.begin_on_upstream(lacks_expiry)).await.map(Some);
-            }
-
-            // The code may prolong the lock on the primaries.
-            entry = Some(self.new_entry());
-            found = self.guard(entry.as_ref()).await?;
-            if let Found::Lock(_) = found {
-                return Ok(None);
-            }
-        }
-
-        let may_begin = self.may_lock && stage == Stage::Primaries && !begins_on_upstream;
-        let placed = self.run_on_primaries(entry.as_ref(), found, may_begin).await?;
-        if placed.is_none() && stage == Stage::Undecided {
-            Box::pin(self.adoption.switches.decide(self.key())).await.map_err(|reason| self.not_run(reason))?;
-        }
-        Ok(placed)
-    }
-
-    async fn guard(&self, entry: Option<&Entry>) -> Result<Found, Reply> {
-        let guard = Guard {
-            added: entry.map(|entry| (entry.name.as_bytes(), self.entry_time())),
-            checked: Some(self.code),
-            is_hash: self.code.uses_hash(),
-            ..Guard::default()
+        let usual_entry = match (self.takes_free_lock, self.may_lock) {
+            (true, _) if self.is_try() => Entry::IfFree,
+            (true, _) => Entry::Always,
+            (false, true) => Entry::IfShadow,
+            (false, false) => Entry::None,
         };
-        guard::call(guard, self.key(), self.link, self.adoption).await
-    }
-
-    fn new_entry(&self) -> Entry {
-        Entry {
-            name: format!("c{:x}", self.adoption.coordinator.entropy().jitter()),
-            ends: Instant::now() + self.entry_time(),
+        let mut placing = Placing::new(usual_entry, self.claimant.is_some());
+        let mut seen = Seen::Nothing;
+        loop {
+            let stepped = match placing.next(seen, self.home()) {
+                Step::Guard(entry) => self.guard(entry, seen == Seen::Needs(Reach::Prolong)).await?,
+                Step::Primaries(reach) => self.run_on_primaries(reach).await?,
+                Step::Upstream(on_free) => Box::pin(self.run_on_upstream(on_free)).await?,
+                Step::ReadRecord => Continue(Seen::Record {
+                    exists: Box::pin(has_record(self.code, self.adoption, self.client)).await?,
+                }),
+                Step::AwaitAnnouncement => {
+                    Box::pin(self.await_announcement()).await.map(|()| Continue(Seen::Nothing))?
+                }
+                Step::Pause => {
+                    sleep(self.adoption.coordinator.answer_time() / 20).await;
+                    Continue(Seen::Nothing)
+                }
+                Step::Exclude => return self.exclude(),
+                Step::Refuse => return Err(self.refuse()),
+                Step::GiveUp => return Err(self.not_run(MOVING)),
+            };
+            match stepped {
+                Break(outcome) => return Ok(outcome),
+                Continue(next) => seen = next,
+            }
         }
     }
 
-    /// A command's entry outlasts the lock even if the proxy fails right after its reply.
-    fn entry_time(&self) -> Duration {
-        self.max_ttl() + Duration::from_millis(ADOPTED_MARGIN_MAX_MS)
+    fn home(&self) -> Home {
+        // A lock without an expiry can live only on the upstream.
+        let lacks_expiry = self.takes_free_lock && self.code.takes_without_expiry(self.now_ms());
+        let needs_upstream = lacks_expiry || self.claimant.is_some();
+        let is_unshadowed = self.known.of(self.key()).any(|pattern| pattern.usage.lock().has_unshadowed_proxy());
+
+        match self.stage() {
+            _ if needs_upstream && is_unshadowed => Home::Nowhere,
+            _ if needs_upstream => Home::Upstream,
+            Stage::Announcing => Home::Announcing,
+            Stage::Relayed | Stage::Followed if !is_unshadowed => Home::Upstream,
+            _ => Home::Primaries,
+        }
+    }
+
+    /// `is_held` means that the primaries have shown a lock which the code prolongs.
+    async fn guard(&mut self, entry: Entry, is_held: bool) -> Stepped {
+        let name = format!("c{:x}", self.adoption.coordinator.entropy().jitter());
+        let ends = Instant::now() + self.entry_time();
+        let purpose = match entry {
+            Entry::None | Entry::IfFree if self.is_try() => Purpose::Try,
+            Entry::IfShadow => Purpose::Renew,
+            _ if self.takes_free_lock && !is_held => Purpose::Take,
+            _ => Purpose::Keep,
+        };
+
+        let added = (entry != Entry::None).then_some((name.as_bytes(), self.entry_time()));
+        let guard =
+            Guard { added, purpose, checked: Some(self.code), is_hash: self.code.uses_hash(), ..Guard::default() };
+        let call = guard::call(guard, self.key(), self.link, self.client);
+        let silence = |_| Err(Unguarded::Unavailable(Reply::Error(NO_ANSWER.into())));
+        let found = if self.is_watchdog {
+            timeout(WATCHDOG_GUARD_TIME, call).await.unwrap_or_else(silence)
+        } else {
+            call.await
+        };
+
+        self.entry = matches!(found, Ok(Found::Entered) | Err(_)).then_some((name, ends));
+        self.may_lack_entry = purpose == Purpose::Keep && self.takes_free_lock;
+        match found {
+            Ok(found) => Ok(Continue(Seen::Guard(found))),
+            Err(Unguarded::Unavailable(reply)) if self.is_watchdog && self.claimant.is_none() => {
+                // The lock may live on the upstream, so only a renewal is a result.
+                let stepped = Box::pin(self.run_on_primaries(Reach::Prolong)).await?;
+                stepped.break_value().filter(|outcome| outcome.change != KeyChange::Nothing).map(Break).ok_or(reply)
+            }
+            Err(Unguarded::Unavailable(reply)) => Err(reply),
+            Err(Unguarded::Denied(error)) => {
+                self.adoption.report_refused(None, "eval", self.key(), &error);
+                Err(error.into())
+            }
+        }
+    }
+
+    async fn run_on_primaries(&mut self, reach: Reach) -> Stepped {
+        let reach = if self.may_lack_entry { reach.min(Reach::Prolong) } else { reach };
+        let served = self.try_on_primaries(reach).await;
+        let (name, ends) = self.entry.take().unzip();
+        self.settle(name.as_deref(), &served);
+
+        let outcome = match on_primaries(self.code, served, self.adoption) {
+            Break(outcome) if outcome.change.ttl_ms().is_some() => outcome,
+            stepped => return Ok(stepped.map_continue(Seen::Needs)),
+        };
+        if self.stage() <= Stage::Followed {
+            self.known.of(self.key()).for_each(|pattern| pattern.usage.lock().note_prolonged());
+            self.check_claims(true).await;
+        }
+
+        if ends.is_none_or(|ends| ends <= Instant::now()) {
+            return Err(failure(TOO_SLOW, outcome.is_repeatable));
+        }
+        Ok(Break(outcome))
+    }
+
+    async fn try_on_primaries(&self, reach: Reach) -> Result<Served, Unserved> {
+        self.adoption.locks.serve(&self.code.within(reach), self.adoption.max_ttl.ttl(), self.client).await
+    }
+
+    /// Updates the shadow after the code has run on the primaries, or has had no effect.
+    fn settle(&self, entry: Option<&str>, served: &Result<Served, Unserved>) {
+        // The margin covers the upstream's clock, and the way of the reply.
+        let lasting = |ttl_ms: u64| Duration::from_millis(ttl_ms + ttl_ms / 100 + ADOPTED_ACQUIRE_MS);
+        let (added, ended) = match served {
+            Ok(Served { evaluated, grant, .. }) => {
+                let grant = grant.as_deref().unwrap_or(UNKNOWN_GRANT);
+                let is_ended = evaluated.change == KeyChange::Release && grant != UNKNOWN_GRANT;
+                (evaluated.change.ttl_ms().map(|ttl_ms| (grant, lasting(ttl_ms))), is_ended.then_some(grant))
+            }
+            // The client may yet find that it holds the lock. All such commands share one entry.
+            Err(Unserved::NoQuorum(_) | Unserved::Unrepeatable(_)) => {
+                (entry.map(|_| (UNKNOWN_GRANT, self.entry_time())), None)
+            }
+            Err(_) => (None, None),
+        };
+
+        if entry.is_some() || ended.is_some() || added.is_some() {
+            let dropped = [entry.map(str::as_bytes), ended].map(Option::unwrap_or_default);
+            let guard = Guard { added, dropped, is_hash: self.code.uses_hash(), ..Guard::default() };
+            // The watchdog may have gone on without an upstream, whose successor lacks the script.
+            self.link.send(if self.is_watchdog { guard.with_text(self.key()) } else { guard.by_digest(self.key()) });
+        }
+    }
+
+    async fn run_on_upstream(&self, on_free: OnFree) -> Stepped {
+        self.known.note_met(self.key());
+        match self.claimant {
+            _ if on_free == OnFree::Skip || !self.takes_free_lock => {}
+            Some(database) => self.adoption.report_other_database(self.key(), database),
+            None if self.code.takes_without_expiry(self.now_ms()) => self.adoption.report_missing_expiry(self.key()),
+            None => {}
+        }
+        Ok(enclosed::run(self.code, on_free, self.link, self.adoption, self.client)
+            .await?
+            .map_or(Continue(Seen::Skipped(on_free)), Break))
+    }
+
+    async fn await_announcement(&self) -> Result<(), Reply> {
+        self.adoption.patterns.outdate();
+        timeout(ANNOUNCEMENT_TIME, self.adoption.patterns.announced()).await.map_err(|_| self.not_run(UNANNOUNCED))
     }
 
     /// Returns the database that has claimed one of the lock's patterns, if that is not the client's.
-    async fn other_database(&self, stage: Stage) -> Option<u32> {
-        for pattern in self.adoption.switches.of(self.key()) {
-            let may_lock = self.may_lock && (stage > Stage::Upstream || pattern.has_recent_renewal());
+    async fn check_claims(&self, may_lock: bool) -> Option<u32> {
+        for pattern in self.known.of(self.key()) {
             if let Err(database) = pattern.claim.check(self.link.database, may_lock).await {
                 return Some(database);
             }
@@ -179,125 +283,8 @@ impl Placing<'_> {
         None
     }
 
-    async fn run_on_primaries(&self, entry: Option<&Entry>, found: Found, may_begin: bool) -> Placed {
-        let has_shadow = found != Found::Unavailable;
-        if !has_shadow {
-            self.adoption.report_missing_shadow(self.key());
-        }
-
-        // The check below decides. This one spares the lock a change whose reply would be an error.
-        if !has_shadow && self.may_lock && self.adoption.switches.is_marked(self.key()).await == Ok(true) {
-            self.settle(entry, found, None);
-            return Err(Reply::Error(NEEDS_UPSTREAM.into()));
-        }
-
-        let restricted = (!may_begin).then(|| self.code.without_beginning());
-        let code = restricted.as_ref().unwrap_or(self.code);
-        let served = self.adoption.locks.serve(code, self.adoption.max_ttl.ttl(), self.client).await;
-        // After an unknown outcome the client may find that it holds the lock, so the entry stays.
-        if !matches!(served, Err(Unserved::NoQuorum(_) | Unserved::Unrepeatable(_))) {
-            self.settle(entry, found, served.as_ref().ok());
-        }
-
-        let Some(outcome) = on_primaries(self.code, served, self.adoption) else { return Ok(None) };
-        if outcome.replies.is_err() || outcome.change == KeyChange::Release {
-            return Ok(Some(outcome));
-        }
-        if !may_begin && outcome.change.ttl_ms().is_some() {
-            self.adoption.switches.of(self.key()).for_each(Pattern::note_renewal);
-        }
-
-        if has_shadow && entry.is_some_and(|entry| entry.ends <= Instant::now()) && outcome.change.ttl_ms().is_some() {
-            return Err(failure(TOO_SLOW, outcome.is_repeatable));
-        }
-        if !has_shadow
-            && self
-                .adoption
-                .switches
-                .is_marked(self.key())
-                .await
-                .map_err(|reason| failure(reason, outcome.is_repeatable))?
-        {
-            return Err(Reply::Error(NEEDS_UPSTREAM.into()));
-        }
-        Ok(Some(outcome))
-    }
-
-    /// Updates the shadow after the code has run on the primaries, or has had no effect.
-    fn settle(&self, entry: Option<&Entry>, found: Found, served: Option<&Served>) {
-        let own = entry.map_or(&[][..], |entry| entry.name.as_bytes());
-        let change = served.map(|served| &served.evaluated.change);
-        let grant = served.and_then(|served| served.grant.as_deref());
-        let ended = grant.filter(|_| change == Some(&KeyChange::Release)).unwrap_or_default();
-
-        // The margin covers the upstream's clock, and the way of the reply.
-        let lasting = |ttl_ms: u64| Duration::from_millis(ttl_ms + ttl_ms / 100 + ADOPTED_ACQUIRE_MS);
-        let added = change.and_then(KeyChange::ttl_ms).map(|ttl_ms| (grant.unwrap_or(b"unknown"), lasting(ttl_ms)));
-        if matches!(found, Found::Lock(_)) || (own.is_empty() && ended.is_empty() && added.is_none()) {
-            return;
-        }
-
-        let guard = Guard { added, dropped: [own, ended], checked: None, is_hash: self.code.uses_hash() };
-        self.link.send(if found == Found::NoLock { guard.by_digest(self.key()) } else { guard.with_text(self.key()) });
-    }
-
-    /// Runs the code on a lock that the guard has found on the upstream, with this much time `left`.
-    async fn continue_on_upstream(
-        &self,
-        left: Duration,
-        on_free: OnFree,
-        lacks_expiry: bool,
-        is_other_database: bool,
-    ) -> Placed {
-        if !self.may_lock {
-            return self.run_on_upstream(on_free).await;
-        }
-
-        // A holder on the primaries may have been granted the lock just before the mark.
-        self.mark(left, lacks_expiry).await?;
-        let is_free = self.is_free_on_primaries().await?;
-        if !is_free && !is_other_database {
-            // The tries outlast a take that an `RLOCK` has overtaken, and that is about to be undone.
-            sleep(2 * NATIVE_ATTEMPT_TIME / PLACING_TRIES).await;
-            return Ok(None);
-        }
-
-        // A free lock may not begin there beside a proxy without shadows.
-        let may_begin = is_free && !self.has_unshadowed_company();
-        self.run_on_upstream(if may_begin { on_free } else { OnFree::Skip }).await
-    }
-
-    /// Runs the code on the upstream, since the primaries have the pattern's locks of another `database`.
-    async fn run_in_other_database(
-        &self,
-        database: u32,
-        found: Found,
-        lacks_expiry: bool,
-    ) -> Result<KeyOutcome, Reply> {
-        if found == Found::Unavailable {
-            return Err(Reply::Error(NEEDS_UPSTREAM.into()));
-        }
-
-        // A record does not name its database, so it may be this client's, from before the claim.
-        if self.has_unshadowed_company() || !self.reserve_upstream(lacks_expiry).await? {
-            return Err(self.refuse(CommandError::AdoptedDatabase { key: shown(self.key()), database }));
-        }
-        if self.may_lock {
-            self.adoption.report_other_database(self.key(), database);
-        }
-        self.begin_on_upstream(lacks_expiry).await
-    }
-
-    /// Runs the code on the upstream, where the guard has found no lock, after [`Self::reserve_upstream`].
-    async fn begin_on_upstream(&self, lacks_expiry: bool) -> Result<KeyOutcome, Reply> {
-        if lacks_expiry {
-            self.adoption.report_missing_expiry(self.key());
-        }
-        if let Some(outcome) = self.run_on_upstream(OnFree::Run).await? {
-            return Ok(outcome);
-        }
-
-        // The key is a shadow: another client is taking the lock on the primaries, or its entry is stale.
+    /// Answers for a key that is a shadow although the primaries lack the lock: another client is taking it, or its entry is stale.
+    fn exclude(&self) -> Result<KeyOutcome, Reply> {
         if self.code.watch.is_some() && self.code.name == "exec" {
             return Err(Reply::NullArray);
         }
@@ -305,123 +292,39 @@ impl Placing<'_> {
         Ok(KeyOutcome::unchanged(Ok(replies)))
     }
 
-    fn has_unshadowed_company(&self) -> bool {
-        self.adoption.switches.of(self.key()).any(|pattern| pattern.company().adopts_without_shadows)
-    }
-
-    /// Returns whether a lock may begin on the upstream.
-    async fn reserve_upstream(&self, lacks_expiry: bool) -> Result<bool, Reply> {
-        // A refusal need not leave the long mark of a lock without an expiry.
-        if lacks_expiry && !self.is_free_on_primaries().await? {
-            return Ok(false);
-        }
-        if self.may_lock {
-            self.mark(Duration::ZERO, lacks_expiry).await?;
-        }
-        self.is_free_on_primaries().await
-    }
-
-    /// Marks the lock's patterns for what is `left` of it and what the code may add.
-    async fn mark(&self, left: Duration, lacks_expiry: bool) -> Result<(), Reply> {
-        let added = if lacks_expiry { Duration::MAX } else { self.code.longest_ttl(self.now_ms()).max(self.max_ttl()) };
-        let marks =
-            self.adoption.switches.of(self.key()).map(|pattern| pattern.mark.extend(left.saturating_add(added)));
-        try_join_all(marks).await.map(drop).map_err(|reason| self.not_run(reason))
-    }
-
-    async fn is_free_on_primaries(&self) -> Result<bool, Reply> {
-        let read = LockCode::command("exists", self.code.resource.clone());
-        match self.adoption.locks.serve(&read, self.adoption.max_ttl.ttl(), self.client).await {
-            Ok(served) => Ok(served.evaluated.replies == [Reply::Integer(0)]),
-            Err(Unserved::NoQuorum(reason) | Unserved::NotRun(reason)) => Err(self.not_run(reason)),
-            Err(_) => Ok(false),
-        }
-    }
-
-    /// Returns `None` if the key is a shadow, is free and to be skipped, or has been granted on the primaries meanwhile.
-    async fn run_on_upstream(&self, on_free: OnFree) -> Placed {
-        // A client that has sent EOF may still read, but must not keep its session for as long as the upstream hangs.
-        let abandoned = async {
-            self.client.wait_cancelled().await;
-            sleep(UPSTREAM_HANG_TIME).await;
+    /// Returns the error for a lock that could live only on the upstream, and cannot.
+    fn refuse(&self) -> Reply {
+        let error = match self.claimant {
+            Some(database) => CommandError::AdoptedDatabase { key: shown(self.key()), database },
+            None => CommandError::AdoptedNoExpiry(shown(self.key())),
         };
-
-        let reply = tokio::select! {
-            biased;
-            reply = self.link.ask(self.code.enclosed(on_free)) => reply,
-            () = abandoned => None,
-        };
-        let reply = reply.ok_or(Reply::Error(LOST_UPSTREAM.into()))?;
-        if reply.starts_with(b":") {
-            return Ok(None);
-        }
-
-        self.adoption.counters.adopted_upstream_commands.increment();
-        let elements = elements_of(&reply, self.adoption.limits.reply_nesting).unwrap_or_default();
-        let [version, rest @ ..] = &elements[..] else {
-            return Err(self.code.as_own_error(&reply).unwrap_or(Reply::Relayed(reply)));
-        };
-
-        self.code.observe_on_upstream(text_in(version));
-        if self.code.is_aborted() {
-            return Err(Reply::NullArray);
-        }
-
-        let [replies @ .., created] = rest else { return Err(Reply::NullArray) };
-        if let Some(undoing) = self.code.undoing(text_in(created)) {
-            let is_alone = self.outwait_native_attempt().await;
-            if is_alone != Ok(true) {
-                self.link.ask_promptly(undoing).await;
-                return is_alone.map(|_| None);
-            }
-        }
-
-        let decoded = |(index, reply): (usize, &Bytes)| {
-            let own = integer_in(reply).map(Reply::Integer).or_else(|| self.code.outside_script(index, reply));
-            own.unwrap_or_else(|| Reply::Relayed(reply.clone()))
-        };
-        Ok(Some(KeyOutcome::unchanged(Ok(replies.iter().enumerate().map(decoded).collect()))))
-    }
-
-    /// Returns whether the primaries lack the lock that has just begun on the upstream. An [`RLOCK`](super::native) may have
-    /// written its records since they were read. It withdraws them, unless it has looked at the upstream too early.
-    async fn outwait_native_attempt(&self) -> Result<bool, Reply> {
-        let deadline = Instant::now() + NATIVE_ATTEMPT_TIME;
-        while !self.is_free_on_primaries().await? {
-            if Instant::now() >= deadline {
-                return Ok(false);
-            }
-            sleep(UPSTREAM_LOCK_POLL / 10).await;
-        }
-        Ok(true)
-    }
-
-    fn refuse(&self, error: CommandError) -> Reply {
         self.adoption.report_refused(None, self.code.name, self.key(), &error);
         error.into()
+    }
+
+    /// Whether the code takes a free lock, and cannot end a held one.
+    fn is_try(&self) -> bool {
+        self.takes_free_lock && !self.code.may_delete()
+    }
+
+    /// A command's entry outlasts the lock even if the proxy fails right after its reply.
+    fn entry_time(&self) -> Duration {
+        Duration::from_millis(self.adoption.max_ttl.ttl().as_millis() + ADOPTED_MARGIN_MAX_MS)
     }
 
     fn not_run(&self, reason: impl std::fmt::Display) -> Reply {
         failure(reason, self.code.may_be_resent())
     }
 
-    fn key(&self) -> &[u8] {
+    fn stage(&self) -> Stage {
+        self.known.stage_of(self.key())
+    }
+
+    fn key(&self) -> &'a [u8] {
         self.code.resource.as_bytes()
     }
 
     fn now_ms(&self) -> Option<u64> {
         self.adoption.coordinator.wall_clock_ms()
     }
-
-    fn max_ttl(&self) -> Duration {
-        Duration::from_millis(self.adoption.max_ttl.ttl().as_millis())
-    }
-}
-
-fn text_in(bulk: &[u8]) -> &[u8] {
-    bulk.splitn(2, |byte| *byte == b'\n').nth(1).and_then(|text| text.strip_suffix(b"\r\n")).unwrap_or_default()
-}
-
-fn integer_in(reply: &[u8]) -> Option<i64> {
-    parse_integer(reply.strip_prefix(b":")?.trim_ascii_end())
 }

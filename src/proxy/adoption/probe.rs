@@ -1,124 +1,67 @@
-//! What the proxy reads on the upstream about itself and about a pattern, over connections of its own.
+//! What the proxy reads on the upstream over connections other than a client's own.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use redlock_adopt::{Adopt, Guard, ScriptDigest};
+use redlock_adopt::{Adopt, Guard};
+use redlock_core::lock::Resource;
+use redlock_locks::adopted::AdoptedLocks;
 use redlock_net::Conversation;
 use redlock_resp::Answer;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::config::Upstream;
-use crate::limits::{LISTED_LOCKS_BYTES, SWITCH_READ_TIME};
+use super::guard::is_unavailable;
+use crate::limits::{
+    LISTED_LOCKS_BYTES, PEER_INTERVAL, PROBE_PAUSE_MAX, RECONNECT_MAX, UPSTREAM_HANG_TIME, UPSTREAM_LOCKS_LISTED,
+};
 use crate::relay::{ConnectOptions, Line, Upstreams};
 
 pub(super) struct UpstreamProbe {
     upstreams: Option<Arc<Upstreams>>,
-    /// A digest of the configured addresses or service.
-    name: String,
-    /// A shorter one that includes the configured database.
-    tag: String,
+    is_a_primary: AtomicBool,
 }
 
-/// What tells one application's upstream from another's.
-#[derive(Clone)]
-pub(super) struct UpstreamIdentity {
-    name: String,
-    /// A master shares it with its replicas, and with no other server. Reading it may need a password.
-    replication_id: Option<String>,
-    /// That of a client which selects none.
-    database: u32,
-}
-
-impl UpstreamIdentity {
-    pub(super) fn encode(&self) -> String {
-        format!("{} {} {}", self.name, self.database, self.replication_id.as_deref().unwrap_or_default())
-    }
-
-    pub(super) fn parse(content: &[u8]) -> Option<Self> {
-        let mut fields = str::from_utf8(content).ok()?.splitn(3, ' ');
-        Some(Self {
-            name: fields.next()?.to_owned(),
-            database: fields.next()?.parse().ok()?,
-            replication_id: fields.next().filter(|id| !id.is_empty()).map(str::to_owned),
-        })
-    }
-
-    pub(super) fn is_same(&self, other: &Self) -> Option<bool> {
-        if self.database != other.database {
-            return Some(false);
-        }
-        Some(self.replication_id.as_ref()? == other.replication_id.as_ref()?)
-    }
-
-    pub(super) fn appears_same(&self, other: &Self) -> bool {
-        self.is_same(other).unwrap_or(self.name == other.name)
-    }
+/// The locks of one pattern that live on the upstream.
+#[derive(Default)]
+pub(super) struct LocksFound {
+    pub(super) count: u64,
+    /// The first few, each with its database.
+    pub(super) names: Vec<(u32, Bytes)>,
 }
 
 impl UpstreamProbe {
-    pub(super) fn new(upstream: Option<&Upstream>, upstreams: Option<Arc<Upstreams>>) -> Self {
-        let endpoints = upstream.into_iter().flat_map(Upstream::endpoints);
-        let mut parts: Vec<String> = endpoints.map(|server| server.address.to_string()).collect();
-        parts.sort();
-        if let Some(Upstream::Service(service)) = upstream {
-            parts.push(service.name.clone());
-        }
-        let name = ScriptDigest::of(parts.join(" ").as_bytes()).to_string();
+    pub(super) fn new(upstreams: Option<Arc<Upstreams>>) -> Self {
+        Self { upstreams, is_a_primary: AtomicBool::new(false) }
+    }
 
-        let database = match upstream {
-            Some(Upstream::Service(service)) => service.database,
-            _ => upstream.into_iter().flat_map(Upstream::endpoints).next().map_or(0, |server| server.database),
+    /// Whether `key` is a shadow to a client with these `options`, or `None` if the upstream cannot tell now. It is none to a user that
+    /// may not run the guard, and so holds no adopted lock.
+    pub(super) async fn is_shadow(&self, key: &[u8], options: &ConnectOptions) -> Option<bool> {
+        match self.run_guard(key, options).await? {
+            Answer::Error(error) if is_unavailable(&String::from_utf8_lossy(&error)) => None,
+            answer => Some(matches!(answer, Answer::Status(status) if status == "SHADOW")),
+        }
+    }
+
+    /// Whether a lock lives under `key` in any database. Asks with the proxy's own login, and failing that with a `client`'s.
+    pub(super) async fn has_lock(&self, key: &[u8], client: &ConnectOptions) -> Option<bool> {
+        let either = async {
+            match self.has_lock_as(key, &ConnectOptions::default()).await {
+                None => self.has_lock_as(key, client).await,
+                known => known,
+            }
         };
-        let tag = format!("{:.16}", ScriptDigest::of(format!("{name} {database}").as_bytes()).to_string());
-        Self { upstreams, name, tag }
+        timeout(UPSTREAM_HANG_TIME, either).await.ok()?
     }
 
-    /// Returns 16 hex digits that are the same for proxies with the same `upstream`.
-    pub(super) fn tag(&self) -> &str {
-        &self.tag
-    }
+    async fn has_lock_as(&self, key: &[u8], options: &ConnectOptions) -> Option<bool> {
+        let databases = self.databases(options).await?.into_iter();
+        let options: Vec<_> = databases.map(|it| ConnectOptions { database: Some(it), ..options.clone() }).collect();
 
-    /// Scans all databases, and returns how long the locks of `pattern` may last, if there are any. The outer `None` means
-    /// that the scan was not completed.
-    pub(super) async fn longest_lock(&self, pattern: &[u8], adopt: &Adopt) -> Option<Option<Duration>> {
-        let mut server = self.connect().await?;
-        let mut longest = None;
-        for database in 0_u32.. {
-            if !select(&mut server, database).await? {
-                break;
-            }
-            longest = longest.max(scan(&mut server, pattern, adopt).await?);
-        }
-        Some(longest)
-    }
-
-    /// Whether the upstream shows `key` in any database. Returns `None` if it does not answer.
-    pub(super) async fn has_key(&self, key: &[u8]) -> Option<bool> {
-        let mut server = self.connect().await?;
-        let mut database = 0;
-        // The configured database comes first, since the user may be denied `SELECT`.
-        while ask(&mut server, &[b"EXISTS", key]).await? != Answer::Integer(1) {
-            if select(&mut server, database).await != Some(true) {
-                return Some(false);
-            }
-            database += 1;
-        }
-        Some(true)
-    }
-
-    /// Whether a lock lives under `key` in any database. Returns `None` if the upstream does not tell.
-    pub(super) async fn has_lock(&self, key: &[u8]) -> Option<bool> {
-        let Answer::Bulk(keyspace) = self.ask_shared(None, &[b"INFO", b"keyspace"]).await? else { return None };
-        let keyspace = String::from_utf8_lossy(&keyspace);
-        let databases = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse().ok());
-
-        let guard = Guard::default().with_text(key);
-        let guard: Vec<_> = guard.iter().map(Bytes::as_ref).collect();
         let mut has_lock = false;
-        for answer in join_all(databases.map(|database| self.ask_shared(Some(database), &guard))).await {
+        for answer in join_all(options.iter().map(|options| self.run_guard(key, options))).await {
             match answer? {
                 Answer::Error(_) => return None,
                 answer => has_lock |= matches!(answer, Answer::Integer(_)),
@@ -127,76 +70,122 @@ impl UpstreamProbe {
         Some(has_lock)
     }
 
-    /// Sends one request over a shared connection.
-    async fn ask_shared(&self, database: Option<u32>, words: &[&[u8]]) -> Option<Answer> {
-        let upstreams = Arc::clone(self.upstreams.as_ref().filter(|upstreams| !upstreams.is_hung())?);
-        let opened =
-            timeout(SWITCH_READ_TIME, upstreams.share(ConnectOptions { database, ..ConnectOptions::default() }));
-        ask(&mut Conversation::new(opened.await.ok()?.ok()?.line, LISTED_LOCKS_BYTES, 1), words).await
-    }
+    /// Scans all databases for the locks of `pattern`. Returns `None` unless the scan is complete.
+    pub(super) async fn locks_of(&self, pattern: &[u8], adopt: &Adopt, options: &ConnectOptions) -> Option<LocksFound> {
+        let mut found = LocksFound::default();
+        for database in timeout(UPSTREAM_HANG_TIME, self.databases(options)).await.ok()?? {
+            let options = ConnectOptions { database: Some(database), ..options.clone() };
+            let mut cursor = Some(Bytes::from("0"));
+            while let Some(start) = cursor {
+                let page = timeout(UPSTREAM_HANG_TIME, self.scan(&start, pattern, adopt, &options));
+                let (next, locks) = page.await.ok()??;
+                cursor = (next != "0").then_some(next);
 
-    pub(super) async fn identity(&self) -> UpstreamIdentity {
-        let info = async { self.connect().await?.ask(&[b"INFO", b"replication"]).await.ok() };
-        let info = timeout(SWITCH_READ_TIME, info).await.ok().flatten();
-        UpstreamIdentity {
-            name: self.name.clone(),
-            replication_id: info.and_then(|it| field_of(&it, "master_replid:")),
-            database: self.upstreams.as_ref().map_or(0, |upstreams| upstreams.default_database()),
+                found.count += locks.len() as u64;
+                found.names.extend(locks.into_iter().map(|name| (database, name)));
+                found.names.truncate(UPSTREAM_LOCKS_LISTED);
+            }
         }
+        Some(found)
     }
 
-    async fn connect(&self) -> Option<Conversation<Line>> {
-        let upstreams = Arc::clone(self.upstreams.as_ref().filter(|upstreams| !upstreams.is_hung())?);
-        let opened = upstreams.open(ConnectOptions::default()).await.ok()?;
-        Some(Conversation::new(opened.line, LISTED_LOCKS_BYTES, 2))
-    }
-}
-
-/// Returns whether the database exists, or `None` if the server does not tell. One without `SELECT` has one database.
-async fn select(server: &mut Conversation<Line>, database: u32) -> Option<bool> {
-    match ask(server, &[b"SELECT", database.to_string().as_bytes()]).await? {
-        Answer::Error(error) if error.starts_with(b"ERR") => Some(database == 0),
-        Answer::Error(_) => None,
-        _ => Some(true),
-    }
-}
-
-/// Like [`UpstreamProbe::longest_lock`], for the selected database.
-async fn scan(server: &mut Conversation<Line>, pattern: &[u8], adopt: &Adopt) -> Option<Option<Duration>> {
-    let mut longest = None;
-    let mut cursor = Bytes::from("0");
-    loop {
-        let page = ask(server, &[b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", b"1000"]).await?;
+    /// Returns the next cursor, and the locks in one page of keys.
+    async fn scan(
+        &self,
+        cursor: &[u8],
+        pattern: &[u8],
+        adopt: &Adopt,
+        options: &ConnectOptions,
+    ) -> Option<(Bytes, Vec<Bytes>)> {
+        let page = self.ask(&[&b"SCAN"[..], cursor, b"MATCH", pattern, b"COUNT", b"1000"], options).await?;
         let Answer::Array(page) = page else { return None };
         let [Answer::Bulk(next), Answer::Array(keys)] = &page[..] else { return None };
 
+        let mut locks = Vec::new();
         for key in keys {
             let Answer::Bulk(key) = key else { return None };
-            let request = Guard::default().with_text(key);
-            match ask(server, &request.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await? {
-                Answer::Integer(left_ms) if adopt.matches(key) => longest = longest.max(Some(lifetime(left_ms))),
+            match self.run_guard(key, options).await? {
+                Answer::Integer(_) if adopt.matches(key) => locks.push(key.clone()),
                 Answer::Error(_) => return None,
                 _ => {}
             }
         }
-
-        if next == "0" {
-            return Some(longest);
-        }
-        cursor = next.clone();
+        Some((next.clone(), locks))
     }
-}
 
-async fn ask(server: &mut Conversation<Line>, words: &[&[u8]]) -> Option<Answer> {
-    timeout(SWITCH_READ_TIME, server.ask(words)).await.ok()?.ok()
-}
+    pub(super) fn is_a_primary(&self) -> bool {
+        self.is_a_primary.load(Ordering::Relaxed)
+    }
 
-/// Converts a reply of `PTTL` for an existing key.
-pub(super) fn lifetime(left_ms: i64) -> Duration {
-    u64::try_from(left_ms).map_or(Duration::MAX, Duration::from_millis)
-}
+    /// Finds out whether the upstream is a primary under another address, so that a shadow would take the place of a record.
+    pub(super) async fn compare_with_primaries(self: Arc<Self>, locks: Arc<AdoptedLocks>) {
+        let mut pause = RECONNECT_MAX;
+        loop {
+            match timeout(UPSTREAM_HANG_TIME, self.shares_keys_with(&locks)).await {
+                Ok(Some(false)) => return,
+                Ok(Some(true)) => break,
+                _ => sleep(pause).await,
+            }
+            pause = PROBE_PAUSE_MAX.min(2 * pause);
+        }
+        self.is_a_primary.store(true, Ordering::Relaxed);
+        tracing::error!("the upstream is one of the primaries, so the commands on adopted locks are refused");
+    }
 
-fn field_of(info: &Answer, label: &str) -> Option<String> {
-    let Answer::Bulk(info) = info else { return None };
-    String::from_utf8_lossy(info).lines().find_map(|line| line.strip_prefix(label)).map(str::to_owned)
+    /// A marker proves nothing, since a server keeps it when it leaves the set. A flag that has just been written does.
+    async fn shares_keys_with(&self, locks: &AdoptedLocks) -> Option<bool> {
+        if !self.has_key(Resource::reserved(b"marker").as_bytes()).await? {
+            return Some(false);
+        }
+
+        let flag = format!("echo:{:x}", locks.coordinator().entropy().jitter());
+        locks.extend_flag(flag.as_bytes(), PEER_INTERVAL, 0).await.ok()?;
+        // That primary may be slower than the quorum.
+        sleep(locks.coordinator().answer_time()).await;
+        self.has_key(&AdoptedLocks::key_of_flag(flag.as_bytes())).await
+    }
+
+    /// Whether the upstream shows `key` in any database. Returns `None` if it does not answer.
+    async fn has_key(&self, key: &[u8]) -> Option<bool> {
+        let opened = self.reachable()?.open(ConnectOptions::default()).await.ok()?;
+        let mut server: Conversation<Line> = Conversation::new(opened.line, LISTED_LOCKS_BYTES, 1);
+
+        // The configured database comes first, since the user may be denied `SELECT`.
+        let mut database = 0;
+        while server.ask(&[b"EXISTS", key]).await.ok()? != Answer::Integer(1) {
+            if let Answer::Error(_) = server.ask(&[b"SELECT", database.to_string().as_bytes()]).await.ok()? {
+                return Some(false);
+            }
+            database += 1;
+        }
+        Some(true)
+    }
+
+    /// Returns the databases that have keys.
+    async fn databases(&self, options: &ConnectOptions) -> Option<Vec<u32>> {
+        let Answer::Bulk(keyspace) = self.ask(&["INFO", "keyspace"], options).await? else { return None };
+        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+        Some(String::from_utf8_lossy(&keyspace).lines().filter_map(number).collect())
+    }
+
+    /// Runs the guard so that it only reads.
+    async fn run_guard(&self, key: &[u8], options: &ConnectOptions) -> Option<Answer> {
+        match self.ask(&Guard::default().by_digest(key), options).await? {
+            Answer::Error(error) if error.starts_with(b"NOSCRIPT") => {
+                self.ask(&Guard::default().with_text(key), options).await
+            }
+            answer => Some(answer),
+        }
+    }
+
+    /// Sends one request over a shared connection.
+    pub(super) async fn ask(&self, words: &[impl AsRef<[u8]>], options: &ConnectOptions) -> Option<Answer> {
+        let opened = self.reachable()?.share(options.clone()).await.ok()?;
+        let words: Vec<_> = words.iter().map(AsRef::as_ref).collect();
+        Conversation::new(opened.line, LISTED_LOCKS_BYTES, 2).ask(&words).await.ok()
+    }
+
+    fn reachable(&self) -> Option<Arc<Upstreams>> {
+        self.upstreams.clone().filter(|upstreams| !upstreams.is_hung())
+    }
 }

@@ -1,4 +1,4 @@
-//! `RLOCKS ADOPTION [pattern [action]]`: what `redlock-proxy adopt` needs to know and to change.
+//! `RLOCKS ADOPTION`: what `redlock-proxy adopt list` shows.
 //!
 //! The reply is a map:
 //!
@@ -8,121 +8,69 @@
 //!   are missed.
 //! * `incomplete` is 1 if patterns did not fit.
 //! * `max_ttl` is the `max_ttl_ms` in force.
-//! * `proxies`, with a pattern, has each proxy's `name`, `same_upstream` (1, 0, or null if unknown), and the `setting`
-//!   in which it has the pattern, or null. Where the pattern is pending, it also has `switched` (1, 0, or null without
-//!   an answer), the causes of its `refusals`, and the `failure` that keeps the proxy from granting, or null.
-//!
-//! The action `SWITCH` sets the switch without any check, and `CLEAR` clears it. `SCRIPTS` has the proxies ask their
-//! clients for unseen scripts. On the upstream, the client's user must be allowed to delete the pattern's keys.
+//! * `adopted` has a map for each pattern in `adopt`: the `pattern`, whether it has `shadows`, the `count` of its locks that live on the
+//!   upstream, the first of those `locks` as maps of `database` and `key`, and how many milliseconds ago a proxy last `met` one there.
+//!   The count is null if the client's user could not scan the upstream. `met` is null if none has in the last week, and -1 without a
+//!   quorum.
 
 use bytes::Bytes;
-use redlock_adopt::{Cause, Refusals, Surveyed, Verdict};
+use futures_util::future::join_all;
+use redlock_adopt::{Surveyed, Verdict};
+use redlock_core::adoption::Setting;
 use redlock_resp::Reply;
 
-use super::peers::Peer;
-use super::rehearsals::Findings;
-use super::{Adoption, guard};
-use crate::command::CommandError;
-use crate::command::adopt::{SwitchAction, SwitchChange};
+use super::Adoption;
+use super::patterns::Pattern;
 use crate::config::User;
+use crate::limits::MET_TIME;
 use crate::relay::client::UpstreamLink;
 
-/// Lists the relayed locks that `user` may inspect and, given a pattern, each proxy's setting and findings.
-pub(crate) async fn report(pattern: Option<Bytes>, user: Option<&User>, adoption: &Adoption) -> Reply {
-    let mut proxies = Vec::new();
-    if let Some(pattern) = pattern {
-        let _turn = adoption.roll_call.lock().await;
-        let mut all_databases = Refusals::default();
-        let mut answers = adoption.peers.roll_call(&pattern).await;
-        check_cluster(&mut answers, adoption);
-        let own_upstream = answers.first().and_then(|(own, _)| own.upstream.clone());
-        for (peer, mut findings) in answers {
-            let upstreams = own_upstream.as_ref().zip(peer.upstream.as_ref());
-            let is_same = upstreams.and_then(|(own, other)| own.is_same(other));
-            let is_foreign = upstreams.is_some_and(|(own, other)| !own.appears_same(other));
-            if let Some(findings) = &mut findings {
-                // A switch does not affect an application that has finished its move.
-                let is_pending = peer.setting_of(&pattern) == Some("adopt_pending");
-                if is_pending && is_foreign {
-                    findings.causes.insert(Cause::Upstream.name().to_owned());
-                }
-                compare_databases(findings, &mut all_databases);
-            }
-            proxies.push(map([
-                ("name", bulk(&peer.name)),
-                ("setting", peer.setting_of(&pattern).map_or(Reply::Null, bulk)),
-                ("switched", findings.as_ref().map_or(Reply::Null, |it| Reply::Integer(it.is_switched.into()))),
-                ("refusals", Reply::Array(findings.iter().flat_map(|it| &it.causes).map(bulk).collect())),
-                ("failure", findings.filter(|it| !it.failure.is_empty()).map_or(Reply::Null, |it| bulk(it.failure))),
-                ("same_upstream", is_same.map_or(Reply::Null, |it| Reply::Integer(it.into()))),
-            ]));
-        }
+impl Adoption {
+    /// Lists the relayed locks that `user` may inspect, and the adopted ones that live on the upstream.
+    pub(crate) async fn report(&self, user: Option<&User>, link: Option<&UpstreamLink>) -> Reply {
+        let may_inspect = |key: &[u8]| user.is_none_or(|user| user.rights.inspect.matches(key));
+        let (mut relayed, is_incomplete) = self.survey.patterns(&self.scripts);
+        relayed.retain(|_, found| may_inspect(&found.example));
+
+        self.patterns.store_met().await;
+        let known = self.patterns.known();
+        let adopted = known.patterns.iter().filter(|pattern| pattern.setting() == Setting::Adopted);
+        let adopted = adopted.filter_map(|pattern| Some(self.report_pattern(pattern, link?, &may_inspect)));
+
+        map([
+            ("relayed", Reply::Array(relayed.iter().map(|(pattern, found)| entry(pattern, found)).collect())),
+            ("incomplete", Reply::Integer(is_incomplete.into())),
+            ("max_ttl", number(self.max_ttl.ttl().as_millis())),
+            ("adopted", Reply::Array(join_all(adopted).await)),
+        ])
     }
 
-    let (mut relayed, is_incomplete) = adoption.survey.patterns(&adoption.scripts);
-    relayed.retain(|_, found| user.is_none_or(|user| user.rights.inspect.matches(&found.example)));
-    map([
-        ("relayed", Reply::Array(relayed.iter().map(|(pattern, found)| entry(pattern, found)).collect())),
-        ("incomplete", Reply::Integer(is_incomplete.into())),
-        ("max_ttl", number(adoption.max_ttl.ttl().as_millis())),
-        ("proxies", Reply::Array(proxies)),
-    ])
-}
+    async fn report_pattern(
+        &self,
+        pattern: &Pattern,
+        link: &UpstreamLink,
+        may_inspect: impl Fn(&[u8]) -> bool,
+    ) -> Reply {
+        let found = self.upstream.locks_of(&pattern.text, self.patterns.own(), &link.options).await;
+        let names = found.iter().flat_map(|found| &found.names).filter(|(_, key)| may_inspect(key));
+        let locks =
+            names.map(|(database, key)| map([("database", Reply::Integer((*database).into())), ("key", bulk(key))]));
+        let locks = Reply::Array(locks.collect());
 
-/// Changes a pattern for a client whose user may delete its locks.
-pub(crate) async fn change(change: SwitchChange, link: Option<&UpstreamLink>, adoption: &Adoption) -> Reply {
-    if let Some(link) = link
-        && let Err(refusal) = guard::check_write(&change.pattern, link, adoption).await
-    {
-        return refusal;
+        let met = match self.locks.read_flag(&pattern.met_flag()).await {
+            Ok(Some(flag)) => number(MET_TIME.saturating_sub(flag.left).as_millis().try_into().unwrap_or(u64::MAX)),
+            Ok(None) => Reply::Null,
+            Err(_) => Reply::Integer(-1),
+        };
+
+        map([
+            ("pattern", bulk(&pattern.text)),
+            ("shadows", Reply::Integer(self.has_shadowed_patterns.into())),
+            ("count", found.map_or(Reply::Null, |found| number(found.count))),
+            ("locks", locks),
+            ("met", met),
+        ])
     }
-
-    let pattern = change.pattern.as_bytes();
-    let changed = match (change.action, adoption.coordinator.has_primaries()) {
-        (SwitchAction::Scripts, _) => {
-            adoption.peers.ask_for_scripts(pattern);
-            Ok(())
-        }
-        (SwitchAction::Switch, true) => switch(pattern, adoption).await,
-        (SwitchAction::Switch, false) => Err(CommandError::NoPrimaries.to_string()),
-        (SwitchAction::Clear, true) => adoption.locks.clear_switch(pattern).await,
-        (SwitchAction::Clear, false) => Ok(()),
-    };
-    changed.map_or_else(|reason| Reply::Error(reason.into()), |()| Reply::OK)
-}
-
-/// Ends the relaying of `text` at all proxies, marks its locks, and only then sets its switch.
-async fn switch(text: &[u8], adoption: &Adoption) -> Result<(), String> {
-    let pattern = adoption.switches.find(text).ok_or("ERR this proxy lacks the pattern: add it to `adopt_pending`")?;
-    if adoption.locks.is_switched(text).await? {
-        return Ok(());
-    }
-
-    let _turn = adoption.roll_call.lock().await;
-    adoption.switches.extend_use(text).await?;
-    adoption.peers.roll_call(text).await;
-    adoption.switches.cover(pattern, true).await?;
-    adoption.locks.set_switch(text).await?;
-    adoption.switches.update(pattern).await
-}
-
-/// Adds a cause if the upstream is a cluster and no proxy has seen a lock, since cluster clients lock on its nodes.
-fn check_cluster(answers: &mut [(Peer, Option<Findings>)], adoption: &Adoption) {
-    let has_locks = answers.iter().flat_map(|(_, findings)| findings).any(|findings| !findings.databases.is_empty());
-    if let Some((_, Some(own))) = answers.first_mut()
-        && adoption.counters.upstream_cluster_mode.value() > 0
-        && !has_locks
-    {
-        own.causes.insert(Cause::Cluster.name().to_owned());
-    }
-}
-
-/// Adds a cause if a proxy's locks are in another database than an earlier proxy's.
-fn compare_databases(findings: &mut Findings, earlier: &mut Refusals) {
-    for database in &findings.databases {
-        earlier.note_database(*database);
-    }
-    findings.causes.extend(earlier.causes(u64::MAX).map(str::to_owned));
 }
 
 fn entry(pattern: &[u8], found: &Surveyed) -> Reply {

@@ -13,9 +13,9 @@ use redlock_locks::coordinator::{ClientPresence, Grant};
 use redlock_resp::Reply;
 use tokio::sync::oneshot;
 
-use super::outcome::{KeyOutcome, failure};
-use super::placing::serve;
-use super::{Adoption, watchdog};
+use super::outcome::{KeyOutcome, add, failure};
+use super::placing::Run;
+use super::{Adoption, bulk, watchdog};
 use crate::command::adopt::{Adopted, ExecElement};
 use crate::relay::client::UpstreamLink;
 
@@ -114,14 +114,6 @@ impl AdoptedReply {
     }
 }
 
-/// Adds two integer replies. If either is an error, returns the first error instead.
-fn add(sum: Reply, next: Reply) -> Reply {
-    match (sum, next) {
-        (Reply::Integer(sum), Reply::Integer(next)) => Reply::Integer(sum + next),
-        (Reply::Integer(_), error) | (error, _) => error,
-    }
-}
-
 /// Runs a command or transaction on adopted locks against the primaries, and returns its outcome. Its locks are
 /// processed concurrently, and kept for their whole ttl until the reply's `turn`.
 pub(crate) async fn run(
@@ -129,18 +121,18 @@ pub(crate) async fn run(
     adoption: Arc<Adoption>,
     presence: Arc<ClientPresence>,
     turn: Option<oneshot::Receiver<()>>,
-    link: Option<UpstreamLink>,
+    link: UpstreamLink,
 ) -> Outcome {
     let (shape, codes) = match command {
         Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
-        Adopted::Several(codes) => (ReplyShape::Command(ExecElement::Sum((0..codes.len()).collect())), codes),
+        Adopted::Bulk(keys) => return Outcome::Reply(Box::pin(bulk::run(keys, &link, &adoption, &presence)).await),
         Adopted::Transaction(codes, elements) => (ReplyShape::Exec(elements), codes),
         Adopted::Renewals(renewals) => {
             return Outcome::Reply(Box::pin(watchdog::renew(renewals, link, adoption)).await);
         }
     };
 
-    let mut outcomes = join_all(codes.iter().map(|code| serve(code, link.as_ref(), &adoption, &presence))).await;
+    let mut outcomes = join_all(codes.iter().map(|code| Run::new(code, &link, &adoption, &presence).serve())).await;
     if turn.is_some() || outcomes.len() > 1 {
         let turn = OptionFuture::from(turn).shared();
         join_all(outcomes.iter_mut().map(|outcome| outcome.keep_until(turn.clone(), &adoption))).await;

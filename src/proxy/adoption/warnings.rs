@@ -23,7 +23,6 @@ pub(super) struct LogOnce {
     refused_write: AtomicBool,
     overwrite: AtomicBool,
     missing_expiry: AtomicBool,
-    missing_shadow: AtomicBool,
     other_database: AtomicBool,
     /// When an undecided renewal was last logged.
     undecided_renewal: Mutex<Option<Instant>>,
@@ -71,7 +70,7 @@ impl Adoption {
         if !self.log_once.missing_expiry.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 key = shown(key),
-                "a lock without an expiry stays on the upstream, and its pattern needs that: take it with SET … NX PX; \
+                "a lock without an expiry stays on the upstream: take it with SET … NX PX; \
                  this is logged once"
             );
         }
@@ -82,20 +81,8 @@ impl Adoption {
         if !self.log_once.other_database.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 key = shown(key),
-                "a lock stays on the upstream because database {database} uses its pattern, which now needs the upstream: \
+                "a lock stays on the upstream because database {database} uses its pattern: \
                  give each database a pattern of its own; this is logged once"
-            );
-        }
-    }
-
-    /// Counts a command for which the upstream was unavailable, and logs the first.
-    pub(super) fn report_missing_shadow(&self, key: &[u8]) {
-        self.counters.adopted_without_shadow.increment();
-        if !self.log_once.missing_shadow.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                key = shown(key),
-                "the upstream cannot store an adopted lock's shadow, so clients that bypass the proxies are not excluded; \
-                 this is logged once"
             );
         }
     }
@@ -124,10 +111,20 @@ impl Adoption {
         }
     }
 
-    /// Counts and logs a command or script that the proxy refused to run on an adopted lock. The application may not
-    /// report the error: many treat any error as a lock held by another client.
+    /// Counts a command or script that the proxy has refused to run on an adopted lock, and logs the first of its kind. The
+    /// application may not report the error.
     pub(super) fn report_refused(&self, client: Option<&Client>, command: &str, key: &[u8], error: &CommandError) {
-        if let Some(remedy) = error.remedy().and_then(|remedy| self.count_refusal([key], command, error, remedy)) {
+        let Some(remedy) = error.remedy() else { return };
+        self.counters.adopted_refused.increment();
+
+        let subject = if let CommandError::AdoptedScript { script, .. } = error { script } else { command };
+        let uses_hash =
+            ScriptDigest::parse(subject.as_bytes()).is_some_and(|digest| self.scripts.uses_hash(digest, |_| true));
+        let remedy = if uses_hash { HASH_REMEDY } else { remedy };
+
+        let mut refused = self.log_once.refused.lock();
+        let subjects = refused.entry(remedy).or_default();
+        if subjects.len() < ADOPTED_WARNINGS && subjects.insert(subject.to_owned()) {
             tracing::warn!(
                 key = shown(key),
                 error = error.to_string(),
@@ -135,41 +132,5 @@ impl Adoption {
                 "lock code is refused: {remedy}; this is logged once for each kind"
             );
         }
-    }
-
-    /// Likewise for a pending lock's code that is relayed, and that adoption would refuse.
-    pub(super) fn report_future_refusal(&self, keys: &[&[u8]], command: &str, error: &CommandError) {
-        let lacks_right = matches!(error, CommandError::NoPermission { .. });
-        let remedy = if lacks_right { Some("add the key to the user's right `lock`") } else { error.remedy() };
-        if let Some(remedy) = remedy.and_then(|remedy| self.count_refusal(keys.iter().copied(), command, error, remedy))
-        {
-            tracing::warn!(
-                key = keys.first().map(|key| shown(key)),
-                error = error.to_string(),
-                "lock code is refused after the switch: {remedy}; this is logged once for each kind"
-            );
-        }
-    }
-
-    /// Returns the remedy if the refusal is the first of its kind.
-    fn count_refusal<'a>(
-        &self,
-        keys: impl IntoIterator<Item = &'a [u8]>,
-        command: &str,
-        error: &CommandError,
-        remedy: &'static str,
-    ) -> Option<&'static str> {
-        for key in keys {
-            self.rehearsals.note(key, |refusals| refusals.note_error(error));
-        }
-
-        self.counters.adopted_refused.increment();
-        let subject = if let CommandError::AdoptedScript { script, .. } = error { script } else { command };
-        let uses_hash =
-            ScriptDigest::parse(subject.as_bytes()).is_some_and(|digest| self.scripts.uses_hash(digest, |_| true));
-        let remedy = if uses_hash { HASH_REMEDY } else { remedy };
-        let mut refused = self.log_once.refused.lock();
-        let subjects = refused.entry(remedy).or_default();
-        (subjects.len() < ADOPTED_WARNINGS && subjects.insert(subject.to_owned())).then_some(remedy)
     }
 }

@@ -9,24 +9,25 @@ use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, join_all};
 use redlock_adopt::{LockCode, Renewals, Watchdog, shown};
+use redlock_core::adoption::OnFree;
 use redlock_locks::coordinator::ClientPresence;
 use redlock_resp::Reply;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Adoption;
-use super::placing::serve;
-use crate::limits::{WATCHDOG_RETRY_TIME, WATCHDOG_TIMEOUT};
+use super::placing::Run;
+use crate::limits::{UPSTREAM_CHECK_INTERVAL, WATCHDOG_RETRY_TIME, WATCHDOG_TIMEOUT};
 use crate::relay::client::UpstreamLink;
 
 /// Whether the caller still held a lock, which has then been renewed, or why that is undecided.
 type Renewal = Result<bool, String>;
 
 /// Renews the locks of one watchdog call concurrently, and returns the reply.
-pub(super) async fn renew(renewals: Renewals, link: Option<UpstreamLink>, adoption: Arc<Adoption>) -> Reply {
+pub(super) async fn renew(renewals: Renewals, link: UpstreamLink, adoption: Arc<Adoption>) -> Reply {
     let Renewals { watchdog, adopted, relayed, is_adopted } = renewals;
     let deadline = Instant::now() + WATCHDOG_TIMEOUT;
-    let relayed = OptionFuture::from(link.as_ref().zip(relayed).map(|(link, words)| link.ask(words)));
+    let relayed = OptionFuture::from(relayed.map(|words| link.ask(words)));
     let (adopted, relayed) = tokio::join!(
         join_all(adopted.into_iter().map(|code| renew_adopted(code, link.clone(), &adoption, deadline))),
         timeout_at(deadline, relayed),
@@ -45,26 +46,18 @@ pub(super) async fn renew(renewals: Renewals, link: Option<UpstreamLink>, adopti
     }
 }
 
-async fn renew_adopted(
-    code: LockCode,
-    link: Option<UpstreamLink>,
-    adoption: &Arc<Adoption>,
-    deadline: Instant,
-) -> Renewal {
+async fn renew_adopted(code: LockCode, link: UpstreamLink, adoption: &Arc<Adoption>, deadline: Instant) -> Renewal {
     let adoption = Arc::clone(adoption);
     let key = shown(code.resource.as_bytes());
     let (result, renewal) = oneshot::channel();
     // A task of its own, because a proposal must not be cancelled when the reply is due.
     tokio::spawn(adoption.coordinator.clock().host(async move {
         let presence = Arc::<ClientPresence>::default();
-        let mut serving = pin!(serve(&code, link.as_ref(), &adoption, &presence));
-        let outcome = if let Ok(outcome) = timeout(WATCHDOG_RETRY_TIME, &mut serving).await {
-            outcome
-        } else {
+        let mut serving = pin!(keep_renewing(&code, &link, &adoption, &presence, result));
+        if timeout(WATCHDOG_RETRY_TIME, &mut serving).await.is_err() {
             presence.leave();
-            serving.await
-        };
-        let _ = result.send(outcome.replies);
+            serving.await;
+        }
     }));
 
     match timeout_at(deadline, renewal).await {
@@ -73,6 +66,30 @@ async fn renew_adopted(
         Ok(Ok(Err(Reply::Error(error)))) => Err(format!("{key}: {error}")),
         Ok(Ok(Err(Reply::Relayed(error)))) => Err(format!("{key}: {}", shown(error.trim_ascii_end()))),
         _ => Err(format!("{key}: no result within {WATCHDOG_TIMEOUT:?}")),
+    }
+}
+
+/// Sends the first `result`. A lock that lives on the upstream is then renewed as soon as that is back, as it would be there.
+async fn keep_renewing(
+    code: &LockCode,
+    link: &UpstreamLink,
+    adoption: &Adoption,
+    presence: &Arc<ClientPresence>,
+    result: oneshot::Sender<Result<Vec<Reply>, Reply>>,
+) {
+    let replies = Run::new(code, link, adoption, presence).for_watchdog().serve().await.replies;
+    let lacks_upstream = matches!(&replies, Err(Reply::Error(error)) if error.starts_with("UPSTREAMDOWN"));
+    let _ = result.send(replies);
+
+    // The client's own connection may not outlast the outage.
+    let renew = async {
+        let request = code.enclosed(OnFree::Skip);
+        while adoption.upstream.ask(&request, &link.options).await.is_none() {
+            sleep(UPSTREAM_CHECK_INTERVAL).await;
+        }
+    };
+    if lacks_upstream {
+        let _ = timeout(WATCHDOG_RETRY_TIME, renew).await;
     }
 }
 

@@ -1,8 +1,7 @@
-//! `redlock-proxy adopt`: lists the locks that could be adopted, and sets or clears the switch of a pending pattern.
+//! `redlock-proxy adopt list`: the locks that could be adopted, and the adopted ones that still live on the upstream.
 
+mod adopted;
 mod list;
-mod obstacles;
-mod switch;
 mod upstream;
 
 use std::io;
@@ -10,28 +9,21 @@ use std::time::Duration;
 
 use redlock_resp::Answer;
 
-use self::list::list;
-use self::switch::{clear, switch};
 use super::Exit;
 use super::args::AdoptAction;
-use super::failover::Proxies;
 use super::proxy::{Fields, Proxy, with_proxies};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn run(action: &AdoptAction) -> Exit {
-    match action {
-        AdoptAction::List(args) => with_proxies(args, async |proxies| list(proxies).await),
-        AdoptAction::Switch { args, accept } => {
-            with_proxies(&args.proxies, async |proxies| switch(proxies, args, accept).await)
-        }
-        AdoptAction::Clear(args) => with_proxies(&args.proxies, async |proxies| clear(proxies, args).await),
-    }
-}
+pub(super) fn run(AdoptAction::List(args): &AdoptAction) -> Exit {
+    with_proxies(args, async |proxies| {
+        upstream::show_scripts(proxies).await?;
+        let report = Proxy::connect(proxies.choose().await).await?.ask(&[b"RLOCKS", b"ADOPTION"], TIMEOUT).await?;
 
-async fn report(proxies: &mut Proxies, pattern: Option<&str>) -> io::Result<Answer> {
-    let words: Vec<&[u8]> = ["RLOCKS", "ADOPTION"].into_iter().chain(pattern).map(str::as_bytes).collect();
-    Proxy::connect(proxies.choose().await).await?.ask(&words, TIMEOUT).await
+        list::print_relayed(&report)?;
+        entries(&report, "adopted")?.into_iter().try_for_each(adopted::print_pattern)?;
+        Ok(Exit::Done)
+    })
 }
 
 fn entries<'a>(report: &'a Answer, name: &str) -> io::Result<Vec<Fields<'a>>> {

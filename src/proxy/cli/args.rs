@@ -257,31 +257,8 @@ pub enum PrimariesAction {
 /// The subcommands of `adopt`.
 #[derive(Debug, Subcommand)]
 pub enum AdoptAction {
-    /// List the locks that a proxy has relayed to the upstream, and the settings that would adopt them
+    /// List the locks that a proxy has relayed, the settings that would adopt them, and the adopted locks that live on the upstream
     List(ProxiesArgs),
-    /// Move the locks of a pending pattern, after asking for confirmation
-    Switch {
-        #[command(flatten)]
-        args: SwitchArgs,
-        /// Switch although this cause was found; a refusal explains it
-        #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = redlock_adopt::Cause::ALL.map(redlock_adopt::Cause::name))]
-        accept: Vec<String>,
-    },
-    /// Delete the switch of a pattern that is no longer pending on any proxy
-    Clear(SwitchArgs),
-}
-
-/// The arguments of `redlock-proxy adopt switch` and `adopt clear`.
-#[derive(Debug, Args)]
-pub struct SwitchArgs {
-    /// The pattern, exactly as it is configured
-    pub pattern: String,
-    /// The proxies to connect to.
-    #[command(flatten)]
-    pub proxies: ProxiesArgs,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    pub yes: bool,
 }
 
 /// The arguments of `redlock-proxy locks`.

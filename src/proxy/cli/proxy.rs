@@ -145,6 +145,10 @@ impl<'a> Fields<'a> {
         if let Some(Answer::Integer(number)) = self.field(name) { u64::try_from(*number).ok() } else { None }
     }
 
+    pub(super) fn is_null(self, name: &str) -> bool {
+        self.field(name) == Some(&Answer::Null)
+    }
+
     pub(super) fn list(self, name: &str) -> &'a [Answer] {
         if let Some(Answer::Array(list)) = self.field(name) { list } else { &[] }
     }

@@ -3,12 +3,11 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use redlock_adopt::{Evaluated, KeyChange, LockCode, Renewals};
-use redlock_core::lock::Resource;
+use redlock_adopt::{Bulk, Evaluated, KeyChange, LockCode, Renewals};
 use redlock_resp::{NextWord, Words};
 
 use super::relayed::KeyPositions;
-use super::{CommandError, Resources, integer};
+use super::{Resources, integer};
 
 /// Maximum length in bytes of a word that is read while a request is searched for keys, other than a key itself: the
 /// command name, a `numkeys` count, or a keyword such as `STREAMS`.
@@ -19,42 +18,13 @@ const NAME_BYTES: usize = 20;
 pub enum Adopted {
     /// The request is a single command or script on one lock, outside a transaction.
     Alone(LockCode),
-    /// A `DEL` or `UNLINK` of several locks, split into one command per lock. The reply is the sum of their integer
-    /// replies.
-    Several(Vec<LockCode>),
+    /// The request names several keys.
+    Bulk(Bulk),
     /// The request is the `EXEC` of a transaction on locks. Holds the queued commands grouped by lock, and the source
     /// of each element of the reply array.
     Transaction(Vec<LockCode>, Vec<ExecElement>),
     /// A call of Redisson's watchdog.
     Renewals(Renewals),
-}
-
-/// A step of `adopt switch` or `adopt clear`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SwitchChange {
-    pub pattern: Resource,
-    pub action: SwitchAction,
-}
-
-/// What a [`SwitchChange`] does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SwitchAction {
-    /// Has the proxies answer one call of each unseen script with `NOSCRIPT`.
-    Scripts,
-    Switch,
-    Clear,
-}
-
-impl SwitchChange {
-    pub(crate) fn parse(pattern: &[u8], action: &[u8], longest: usize) -> Result<Self, CommandError> {
-        let action = match &action.to_ascii_lowercase()[..] {
-            b"scripts" => SwitchAction::Scripts,
-            b"switch" => SwitchAction::Switch,
-            b"clear" => SwitchAction::Clear,
-            _ => return Err(CommandError::Syntax),
-        };
-        Ok(Self { pattern: Resource::new(pattern, longest)?, action })
-    }
 }
 
 /// The source of one element of the `EXEC` reply, for a transaction that includes commands on locks. The commands are
@@ -77,7 +47,7 @@ impl Adopted {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Alone(code) => code.name,
-            Self::Several(codes) => codes.first().map_or("del", |code| code.name),
+            Self::Bulk(bulk) => bulk.adopted.first().map_or("del", |code| code.name),
             Self::Transaction(..) => "exec",
             Self::Renewals(..) => "eval",
         }
@@ -87,7 +57,8 @@ impl Adopted {
     pub fn codes(&self) -> &[LockCode] {
         match self {
             Self::Alone(code) => std::slice::from_ref(code),
-            Self::Several(codes) | Self::Transaction(codes, _) => codes,
+            Self::Bulk(bulk) => &bulk.adopted,
+            Self::Transaction(codes, _) => codes,
             Self::Renewals(renewals) => &renewals.adopted,
         }
     }

@@ -281,15 +281,15 @@ keys! {
     ADOPT: Texts = "adopt", "patterns", Texts(limits::ADOPTED_PATTERNS),
         "Patterns, such as `lock:*`, of applications' own locks that the proxy serves from the primaries.";
     ADOPT_PENDING: Texts = "adopt_pending", "patterns", Texts(limits::ADOPTED_PATTERNS),
-        "Patterns of locks that stay on the upstream until `redlock-proxy adopt switch` moves them to the primaries.";
+        "Patterns of locks that stay on the upstream until a proxy adopts them. `redlock-proxy adopt list` reports what that would refuse.";
     ADOPT_SCRIPTS: Texts = "adopt_scripts", "scripts", Texts(limits::ADOPTED_PATTERNS),
         "Declares, by SHA-1, what a script does to an adopted lock, if the proxy cannot evaluate it.";
     ADOPT_OVERWRITE: Boolean = "adopt_overwrite", "", Boolean(true),
         "Whether a different value may replace the holder's on an adopted lock, as on Redis. If false, SET XX returns \
          null instead, and other overwrites are rejected.";
     ADOPT_SHADOWS: Boolean = "adopt_shadows", "", Boolean(true),
-        "Whether an adopted lock also occupies its key on the upstream. False is faster, but ignores the upstream's locks, \
-         databases and ACL, so it is safe only if nothing else locks there.";
+        "Whether an adopted lock also occupies its key on the upstream, and so needs that server. False is the last step \
+         of a move, and is safe only if nothing else locks there.";
     SET_NAME: Special = "set_name", "", Special(Kind::SetName(limits::SET_NAME_DEFAULT)),
         "The name of this set, the same on every proxy. A primary that stores another name does not vote.";
     QUORUM: Special = "quorum", "primaries", Special(Kind::Quorum),

@@ -223,11 +223,7 @@ pub(crate) struct UpstreamRelay {
 }
 
 impl UpstreamRelay {
-    pub(crate) fn new(
-        upstreams: Arc<Upstreams>,
-        limits: &Limits,
-        interceptor: Option<Box<dyn Intercept>>,
-    ) -> Box<Self> {
+    pub(crate) fn new(upstreams: Arc<Upstreams>, limits: &Limits) -> Box<Self> {
         Box::new(Self {
             replies: ReplyBuffer::new(upstreams.reply_nesting()),
             lines: Lines::new(&upstreams),
@@ -243,7 +239,7 @@ impl UpstreamRelay {
             uncounted: 0,
             mode: Mode::default(),
             client_state: ClientState::default(),
-            interceptor,
+            interceptor: None,
             awaited: None,
             selected: None,
             selected_before: None,

@@ -55,6 +55,7 @@ pub(crate) fn upstreams(port: u16, password: Option<&str>, database: u32) -> Arc
         needs_own_password: false.into(),
         cluster_check: None,
         hang_check: None,
+        has_unshadowed_keys: false,
         relays_holders_passwords: false.into(),
         own_addresses: OnceLock::new(),
         sentinel_failures: FailureLog::default(),

@@ -57,9 +57,7 @@ impl Rights {
             LockCommand::Adopted(command) => self.check_adopted(command.codes()),
             LockCommand::Rinspect(command) => self.inspect.require("inspect", &command.resource),
             LockCommand::Rbreak(command) => self.break_.require("break", &command.resource),
-            LockCommand::Rlocks(_) | LockCommand::Adoption(_) | LockCommand::Switch(_) if self.inspect.is_empty() => {
-                Err(Denied::Command("rlocks"))
-            }
+            LockCommand::Rlocks(_) | LockCommand::Adoption if self.inspect.is_empty() => Err(Denied::Command("rlocks")),
             LockCommand::ApplyPrimaries(command) if !self.admin => Err(Denied::Command(match *command.order {
                 MembersChange::Apply { .. } => "rprimaries|apply",
                 MembersChange::Begin { .. } | MembersChange::BeginNow { .. } => "rprimaries|begin",
@@ -67,8 +65,7 @@ impl Rights {
             })),
             // RLOCKS filters its reply by the `inspect` patterns.
             LockCommand::Rlocks(_)
-            | LockCommand::Adoption(_)
-            | LockCommand::Switch(_)
+            | LockCommand::Adoption
             | LockCommand::ApplyPrimaries(_)
             | LockCommand::Rprimaries
             | LockCommand::CheckPrimaries => Ok(()),

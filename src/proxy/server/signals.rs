@@ -5,7 +5,7 @@ use std::pin::pin;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::{Mismatch, Started};
+use super::{OtherSlots, Started};
 use crate::limits::SIGNAL_DEBOUNCE;
 
 impl Started {
@@ -13,7 +13,7 @@ impl Started {
     pub async fn serve_until_signalled(
         self,
         mut next_signal: impl AsyncFnMut() -> &'static str,
-    ) -> Result<(), Mismatch> {
+    ) -> Result<(), OtherSlots> {
         let (stop, stopped) = oneshot::channel();
         let signals = async {
             let first = next_signal().await;

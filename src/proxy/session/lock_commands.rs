@@ -25,7 +25,7 @@ use super::operators::{apply_primaries, break_lock, listing};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
 use super::{Service, operators};
-use crate::adoption::{self, AdoptedReply, Adoption, Outcome, guard};
+use crate::adoption::{self, AdoptedReply, Adoption, Outcome};
 use crate::command::adopt::Adopted;
 use crate::command::{LockCommand, Options, Rbreak, Resources, Rextend, Rlock, Rmextend, Rmlock, Rmunlock, Runlock};
 use crate::config::User;
@@ -174,9 +174,10 @@ impl QueuedCommand {
         connection: &Connection,
         presence: &Arc<ClientPresence>,
         lock_session: Option<Arc<LockSession>>,
+        link: Option<UpstreamLink>,
     ) -> WaitingCommand {
-        if service.adoption.must_look_upstream(&self.command) {
-            return Box::pin(self.execute(service, connection, presence, lock_session, None, None));
+        if link.is_some() {
+            return Box::pin(self.execute(service, connection, presence, lock_session, None, link));
         }
 
         let Self { reply, command, read_at } = self;
@@ -225,9 +226,8 @@ impl QueuedCommand {
         let timer = timer(&command, read_at);
         let op = LockOp::of(&command);
         let coordinator = Arc::clone(&service.coordinator);
-        let must_look_upstream = service.adoption.must_look_upstream(&command);
         let settled = match command {
-            LockCommand::Rlock(command) if command.options.session.is_none() && !must_look_upstream => {
+            LockCommand::Rlock(command) if command.options.session.is_none() && link.is_none() => {
                 Either::Left(Either::Left(acquire_unbound(command, read_at, coordinator, Arc::clone(presence))))
             }
             LockCommand::Runlock(command) => Either::Left(Either::Right(release(command, coordinator, lock_session))),
@@ -235,7 +235,7 @@ impl QueuedCommand {
                 let presence = Arc::clone(presence);
                 // Box each future separately: a common one would be as large as the largest.
                 let run: Pin<Box<dyn Future<Output = Settled<LockReply>> + Send>> = match command {
-                    LockCommand::Rlock(Rlock { resource, ttl, options }) if !must_look_upstream => Box::pin(acquire(
+                    LockCommand::Rlock(Rlock { resource, ttl, options }) if link.is_none() => Box::pin(acquire(
                         (Resources::One(resource), ttl, options),
                         read_at,
                         coordinator,
@@ -244,7 +244,7 @@ impl QueuedCommand {
                         None,
                     )),
                     LockCommand::Rextend(command) => Box::pin(extend(command, coordinator, presence, lock_session)),
-                    LockCommand::Adopted(command) => {
+                    LockCommand::Adopted(command) if let Some(link) = link => {
                         Box::pin(run_adopted(*command, read_at, Arc::clone(service), presence, turn, link))
                     }
                     command => {
@@ -278,7 +278,7 @@ async fn acquire(
     coordinator: Arc<Coordinator>,
     presence: Arc<ClientPresence>,
     lock_session: Option<Arc<LockSession>>,
-    adopted: Option<&Adoption>,
+    adopted: Option<(&Adoption, &UpstreamLink)>,
 ) -> Settled<LockReply> {
     // Reserve only now, when the command starts: an earlier release in the pipeline may have freed a slot.
     let slots = match LockSlots::reserve(&coordinator, lock_session.as_ref(), options.session, resources.len()) {
@@ -289,7 +289,7 @@ async fn acquire(
     let request = AcquireRequest::new(resources, ttl, options);
     let ended = match adopted {
         None => coordinator.acquire(request, presence).await,
-        Some(adoption) => match Box::pin(adoption.acquire(request, &presence)).await {
+        Some((adoption, link)) => match Box::pin(adoption.acquire(request, link, &presence)).await {
             Ok(ended) => ended,
             Err(reply) => return Settled::Reply(reply),
         },
@@ -361,7 +361,7 @@ async fn run(
 ) -> Settled<LockReply> {
     let coordinator = Arc::clone(&service.coordinator);
     let user = user.as_deref();
-    let adopted = service.adoption.must_look_upstream(&command).then_some(&*service.adoption);
+    let adopted = link.as_ref().map(|link| (&*service.adoption, link));
     match command {
         LockCommand::Rlock(Rlock { resource, ttl, options }) => {
             let request = (Resources::One(resource), ttl, options);
@@ -387,32 +387,17 @@ async fn run(
                 ExtendedSeveral::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
             }
         }
-        LockCommand::Rinspect(command) => {
-            Settled::Reply(operators::inspect(command, link.as_ref(), &service, &presence).await)
-        }
-        LockCommand::Rlocks(command) => {
-            Settled::Reply(listing::list(command, user, link.as_ref(), &service, &presence).await)
-        }
-        LockCommand::Adoption(pattern) => {
-            Settled::Reply(adoption::report::report(pattern, user, &service.adoption).await)
-        }
-        LockCommand::Switch(change) => {
-            Settled::Reply(adoption::report::change(*change, link.as_ref(), &service.adoption).await)
-        }
+        LockCommand::Rinspect(command) => Settled::Reply(operators::inspect(command, &service, &presence).await),
+        LockCommand::Rlocks(command) => Settled::Reply(listing::list(command, user, &service, &presence).await),
+        LockCommand::Adoption => Settled::Reply(service.adoption.report(user, link.as_ref()).await),
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
-        LockCommand::Rbreak(command) => {
-            Settled::Reply(match guard::check_deletion(&command.resource, link.as_ref(), &service.adoption).await {
-                Ok(()) => break_lock(command, user, coordinator, &presence).await,
-                Err(refusal) => refusal,
-            })
-        }
+        LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
         LockCommand::CheckPrimaries => Settled::Reply(operators::check_primaries(&service).await),
         LockCommand::ApplyPrimaries(command) => {
             Settled::Reply(apply_primaries(&command, user, &service, &presence).await)
         }
-        LockCommand::Adopted(command) => run_adopted(*command, read_at, service, presence, None, link).await,
-        // The session answers RPRIMARIES from local state, so it never gets here.
-        LockCommand::Rprimaries => Settled::Reply(Reply::NullArray),
+        // The session answers RPRIMARIES from local state, and `execute` runs the other.
+        LockCommand::Rprimaries | LockCommand::Adopted(_) => Settled::Reply(Reply::NullArray),
     }
 }
 
@@ -424,7 +409,7 @@ async fn run_adopted(
     service: Arc<Service>,
     presence: Arc<ClientPresence>,
     turn: Option<Turn>,
-    link: Option<UpstreamLink>,
+    link: UpstreamLink,
 ) -> Settled<LockReply> {
     // A copy costs less than the evaluation that `takes` needs.
     let alone = matches!(command, Adopted::Alone(_)).then(|| command.clone());

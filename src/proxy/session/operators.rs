@@ -20,11 +20,9 @@ use redlock_resp::Reply;
 pub(super) use self::details::Details;
 pub(super) use self::objections::Objections;
 use super::Service;
-use crate::adoption::guard;
 use crate::command::{ApplyPrimaries, FoundLock, HeldLock, MembersChange, Rbreak, Rinspect};
 use crate::config::User;
 use crate::limits::PLAN_LISTED_LOCKS;
-use crate::relay::client::UpstreamLink;
 use crate::telemetry::text;
 
 const NO_PRIMARIES: &str = "ERR this proxy has no primaries of its own";
@@ -34,14 +32,10 @@ const UNFINISHED_SEARCH: &str =
 /// Runs RINSPECT.
 pub(super) async fn inspect(
     Rinspect { resource }: Rinspect,
-    link: Option<&UpstreamLink>,
     service: &Service,
     presence: &Arc<ClientPresence>,
 ) -> Reply {
     let coordinator = &service.coordinator;
-    if let Err(refusal) = guard::check_read(&resource, link, &service.adoption).await {
-        return refusal;
-    }
     if let Err(reason) = coordinator.admit_read(presence, &resource).await {
         return Reply::Error(reason.into_text().into());
     }

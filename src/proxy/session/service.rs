@@ -117,7 +117,7 @@ impl Service {
         let name = format!("{host}:{}", server_info.tcp_port);
         let clients = Clients::new();
         Arc::new(Self {
-            adoption: Adoption::new(config, &coordinator, &counters, &max_ttl, upstreams.clone(), name.clone()),
+            adoption: Adoption::new(config, &coordinator, &counters, &max_ttl, upstreams.clone()),
             name: name.as_str().into(),
             via: via(config, host, server_info.tcp_port).into(),
             objections: Objections::new(&coordinator, name),

@@ -172,11 +172,7 @@ fn written(command: &LockCommand) -> Vec<Bytes> {
             words.extend(has_details.then(|| "DETAILS".into()));
         }
         LockCommand::Rbreak(Rbreak { holder, .. }) => words.push(holder.clone().into()),
-        LockCommand::Adoption(pattern) => words.extend(["ADOPTION".into()].into_iter().chain(pattern.clone())),
-        LockCommand::Switch(change) => {
-            let pattern = Bytes::copy_from_slice(change.pattern.as_bytes());
-            words.extend(["ADOPTION".into(), pattern, format!("{:?}", change.action).into()]);
-        }
+        LockCommand::Adoption => words.push("ADOPTION".into()),
         LockCommand::CheckPrimaries => words.push("CHECK".into()),
         LockCommand::ApplyPrimaries(_) => words.push("APPLY".into()),
         LockCommand::Runlock(_)

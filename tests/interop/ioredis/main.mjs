@@ -8,7 +8,7 @@ import { once } from 'node:events';
 import { Redis as Redis5, Command as Command5 } from 'ioredis-5';
 import { Redis as Redis6, Command as Command6 } from 'ioredis-6';
 import { assertValidity, eventually, everyByte, granted, lockAtLast, megabyte, ttl } from '../javascript/interop.mjs';
-import { authPort, host, keyPrefix, password, primaryPorts, proxyPort } from '../javascript/interop.mjs';
+import { authPort, host, keyPrefix, outagePort, password, primaryPorts, proxyPort, turnUpstream } from '../javascript/interop.mjs';
 
 const required = /^ReplyError: NOAUTH Authentication required\.$/;
 // With RESP3, an unauthenticated client fails earlier, at HELLO.
@@ -124,6 +124,22 @@ async function check(label, Redis, Command, options, { protocol, noauth }) {
   await redis.rpush(key('queue'), 'work');
   assert.deepEqual(await popped, [key('queue'), 'work']);
   ok(8, 'a blocking command');
+
+  // 9. An adopted lock without shadows. With a database selected, the outage disconnects the holder.
+  const take = (client, name, value) => client.set(key(`outage:${name}`), value, 'PX', ttl, 'NX');
+  const renew = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2])";
+  await turnUpstream('up');
+  const holder = connect(outagePort, { db: 1 }).on('error', () => {});
+  await eventually('the upstream is back', () => holder.set(key('data'), 'x').catch(() => false));
+  assert.equal(await take(holder, 'held', 'me'), 'OK');
+  const reconnected = new Promise((resolve) => holder.once('ready', resolve));
+  await turnUpstream('down');
+  await reconnected;
+  assert.equal(await holder.eval(renew, 1, key('outage:held'), 'me', ttl), 1);
+  const newcomer = connect(outagePort, { db: 1 });
+  assert.deepEqual([await take(newcomer, 'held', 'you'), await take(newcomer, 'free', 'you')], [null, 'OK']);
+  assert.equal(await holder.del(key('outage:held')), 1);
+  ok(9, 'an upstream outage');
 
   // The offline queue again: a command that is sent just after a disconnect runs on the next connection.
   const late = once(redis, 'close').then(() => {

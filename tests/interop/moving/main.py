@@ -1,7 +1,7 @@
-"""Two hosts update totals under the locks of three libraries, beside cached data and a rate counter.
+"""Two hosts update totals under the locks of three libraries, beside cached data, a rate counter and a leader.
 
 Any error ends the program, except a closed connection, which a restart gives to every command. The orders are
-`point HOST PORT`, `reload PORT`, `work` and `finish`.
+`point HOST PORT`, `reload PORT`, `resign`, `work` and `finish`.
 """
 
 import logging
@@ -85,6 +85,24 @@ class Worker(threading.Thread):
         time.sleep(0.01)
 
 
+class Leadership:
+    """One host keeps a lock, for which the other keeps asking."""
+
+    def __init__(self, port: int) -> None:
+        self.locks = [redis.Redis.lock(connect(port), "report:1", timeout=TTL_S, blocking=False) for _ in range(2)]
+        self.leader = 0
+        assert self.locks[0].acquire()
+
+    def renew(self) -> None:
+        self.locks[self.leader].reacquire()
+        assert not self.locks[1 - self.leader].acquire(), "there are two leaders"
+
+    def resign(self) -> None:
+        self.locks[self.leader].release()
+        self.leader = 1 - self.leader
+        assert self.locks[self.leader].acquire(), "the leader's lock is blocked"
+
+
 def fail(failure: threading.ExceptHookArgs) -> None:
     traceback.print_exception(failure.exc_value)
     os._exit(1)
@@ -98,7 +116,7 @@ def await_progress(workers: list[Worker]) -> None:
 
 def reload_scripts(client: walrus.Database) -> None:
     """Loads the scripts that the workers call, as the manual asks."""
-    scripts = [redis.lock.Lock.LUA_RELEASE_SCRIPT, redis_lock.UNLOCK_SCRIPT]
+    scripts = [redis.lock.Lock.LUA_RELEASE_SCRIPT, redis.lock.Lock.LUA_REACQUIRE_SCRIPT, redis_lock.UNLOCK_SCRIPT]
     for text in scripts + [client._scripts[name].script for name in ("lock_acquire", "lock_release")]:
         client.script_load(text)
 
@@ -121,6 +139,7 @@ def main() -> None:
     upstream = int(os.environ["PORT"])
     hosts = [[Worker(library, upstream) for library in LIBRARIES] for _ in range(2)]
     workers = hosts[0] + hosts[1]
+    leadership = Leadership(upstream)
     for worker in workers:
         worker.start()
     await_progress(workers)
@@ -131,11 +150,15 @@ def main() -> None:
             case ["point", host, port]:
                 for worker in hosts[int(host)]:
                     worker.port = int(port)
+                leadership.locks[int(host)].redis = connect(int(port))
+            case ["resign"]:
+                leadership.resign()
             case ["reload", port]:
                 reload_scripts(connect(int(port)))
             case ["finish"]:
                 finish(workers, connect(upstream))
                 return
+        leadership.renew()
         await_progress(workers)
         print("done", flush=True)
 

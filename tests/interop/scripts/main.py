@@ -106,7 +106,7 @@ def outcome(server, text, keys, arguments, holder):
     """The reply, and the value and the seconds that the key has afterwards."""
     # Scripts that select a database are told this one.
     server.call("SELECT", ARGUMENTS["_"])
-    # After a switch, the first DEL may only remove what the direct run has left on the upstream.
+    # The first DEL may only remove what the direct run has left on the upstream.
     for key in keys * 2:
         server.call("DEL", key)
     try:

@@ -1,14 +1,14 @@
 //! Checks that a single-server lock library gets its locks from the primaries when the proxy adopts its keys.
 //!
 //! Two hosts go through a lock's whole lifecycle while the upstream loses its data, and then again with one primary
-//! down. Then they lock in the other states: pending, switched and relayed.
+//! down. Then they lock in the other states: pending and relayed.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use support::servers::{Fleet, Kind, Server, ServerOptions};
-use support::{Driver, LockState, Proxy, TIMEOUT, Value};
+use support::{Driver, Proxy, TIMEOUT, Value};
 
 use crate::Failure;
 use crate::programs::Program;
@@ -54,7 +54,11 @@ pub(crate) async fn check(program: &Program, environment: &Environment, patience
             hosts.expire(&mut servers, "adopted:brief:two").await
         };
         without_one.await.map_err(|what| format!("without one primary: {what}"))?;
-        hosts.move_a_lock(&servers).await.map_err(|what| format!("during a move: {what}"))?;
+
+        // These come last, because a library may remember which commands the upstream lacks.
+        for key in ["pending:only", "relayed:only"] {
+            hosts.hand_over(&servers, key).await.map_err(|what| format!("on the upstream: {what}"))?;
+        }
         Ok(title)
     };
     let stderr_text = || std::fs::read_to_string(errors.path()).unwrap_or_default();
@@ -75,7 +79,7 @@ impl Servers {
         let upstream = Server::start(kind, ServerOptions::default()).await;
         // Some libraries prefix the lock's name.
         let options = stage::options(&primaries, &upstream.address()).set("adopt", "*adopted:*");
-        let options = options.set("adopt_pending", "*moving:*,*unused:*").set("max_ttl_ms", EXTENDED_MS);
+        let options = options.set("adopt_pending", "*pending:*").set("max_ttl_ms", EXTENDED_MS);
         let proxy = Proxy::start(stage::binary(), options).await;
         Self { primaries, upstream, proxy }
     }
@@ -167,32 +171,12 @@ impl Hosts {
         expect(released == "released", format!("release: {released}"))
     }
 
-    /// The relayed lock comes last, because a library may remember which commands the upstream lacks.
-    async fn move_a_lock(&mut self, servers: &Servers) -> Result<(), String> {
-        self.take("moving:pending").await?;
-        self.hand_over(servers, "moving:pending", LockState::Pending).await?;
-
-        self.take("moving:held").await?;
-        let mut switch = vec!["switch", "*moving:*", "--yes"];
-        if self.one.title().contains("by replay") {
-            // It sends a library's digests, but never the texts that have them.
-            switch.extend(["--accept", "scripts"]);
-        }
-        stage::adopt(&servers.proxy.address(), &switch).await?;
-        self.hand_over(servers, "moving:held", LockState::Pending).await?;
-
-        for (key, state) in [("moving:switched", LockState::Switched), ("relayed:only", LockState::Relayed)] {
-            self.take(key).await?;
-            self.hand_over(servers, key, state).await?;
-        }
-        Ok(())
-    }
-
-    /// A lock that was taken in `state` is refused, extended and released. The other host then gets it.
-    async fn hand_over(&mut self, servers: &Servers, key: &str, state: LockState) -> Result<(), String> {
+    /// A lock on the upstream is taken, refused, extended and released. The other host then gets it.
+    async fn hand_over(&mut self, servers: &Servers, key: &str) -> Result<(), String> {
+        self.take(key).await?;
         let found = servers.upstream.command(&["KEYS", &format!("*{key}*")]).await;
-        let name = found.items().first().ok_or(format!("the upstream has neither {key} nor its shadow"))?.text();
-        expect(servers.lives_on_upstream(&name).await == state.is_on_upstream(), format!("{name} is misplaced"))?;
+        let name = found.items().first().ok_or(format!("the upstream lacks {key}"))?.text();
+        expect(servers.lives_on_upstream(&name).await, format!("{name} is a shadow"))?;
         self.is_refused(key).await?;
 
         let answers = [

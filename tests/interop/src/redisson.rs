@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use support::{Driver, Fleet, Kind, Proxy, Server, ServerOptions, Value, eventually};
+use support::{Driver, Fleet, Kind, Proxy, Server, ServerOptions, Value};
 use tempfile::NamedTempFile;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -24,7 +24,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
 type Outcome = Result<(), String>;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 enum Scene {
     Ordinary,
     PausedMajority,
@@ -37,7 +37,7 @@ pub(crate) async fn check(program: &Program, patience: Duration) -> Result<Strin
     let play = async |(version, scene)| {
         // A crowd of starting JVMs would exceed Redisson's timeouts.
         let turn = starting.lock().await;
-        let servers = Servers::start().await;
+        let servers = Servers::start(scene).await;
         let ports = servers.proxies.each_ref().map(|proxy| proxy.port().to_string()).join(" ");
         let agent = start(program, &[("REDISSON", version), ("PORTS", &ports)], &errors, patience).await?;
         drop(turn);
@@ -80,21 +80,15 @@ struct Servers {
 }
 
 impl Servers {
-    async fn start() -> Self {
+    async fn start(scene: Scene) -> Self {
         let primaries = Fleet::start(Kind::any(), 3).await;
         let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
         let options = stage::options(&primaries, &upstream.address());
         let options = options.set_all(&[("adopt", "lock:*"), ("adopt_overwrite", "false"), ("upstream_down", "auto")]);
-        let options = options.set("adopt_pending", "moving:*");
+        let options = options.set("adopt_pending", "moving:*").set("adopt_shadows", scene != Scene::DeadUpstream);
         let proxies =
             [Proxy::start(stage::binary(), options.clone()).await, Proxy::start(stage::binary(), options).await];
         Self { primaries, upstream, proxies }
-    }
-
-    async fn voters(&self, count: u64) {
-        for proxy in &self.proxies {
-            eventually(async || proxy.counter("primaries_voting").await == count, "the primaries to vote").await;
-        }
     }
 }
 
@@ -128,8 +122,6 @@ impl Stage {
         for lock in ["plain lock:a", "plain lock:{a}:1", "spin lock:s", "plain moving:a", "plain relayed:a"] {
             self.expect(lock, steps).await?;
         }
-        stage::adopt(&self.servers.proxies[0].address(), &["switch", "moving:*", "--yes"]).await?;
-        self.expect("plain moving:a", steps).await?;
 
         let steps = "a1 lease LOCK 10000 30000 -> true; b1 try plain lock:m:2 -> false; b1 try LOCK -> false; \
              a1 unlock LOCK -> done; b1 try LOCK -> true; b1 unlock LOCK -> done";
@@ -231,7 +223,7 @@ impl Stage {
         Ok(())
     }
 
-    /// A lock outlives a primary, and 90 s without the upstream.
+    /// Without shadows, a lock outlives a primary, and the upstream by 90 s.
     async fn dead_upstream(&mut self) -> Outcome {
         let lock = "plain lock:kept";
         self.expect(lock, "a1 lock LOCK -> done; a1 lock LOCK -> done; a1 unlock LOCK -> done").await?;

@@ -41,7 +41,7 @@ impl Stage {
         let encrypted = format!("rediss://127.0.0.1:{}/?cert_file={cert_file}&key_file={key_file}", tls.0);
         let with_tls = options(&primaries, &upstream.address()).argument("--listen").argument(encrypted);
         let proxy = Proxy::start(binary(), with_tls).await;
-        let second_proxy = start_proxy(&primaries, &upstream.address()).await;
+        let second_proxy = Proxy::start(binary(), options(&primaries, &upstream.address())).await;
         let options = options(&primaries, &guarded_upstream.address()).upstream_password(PASSWORD);
         let guarded = Proxy::start(binary(), options).await;
         Self { primaries, proxy, tls, second_proxy, guarded, upstream, _guarded_upstream: guarded_upstream }
@@ -51,7 +51,13 @@ impl Stage {
     /// together with the program's environment variables.
     pub(crate) async fn of_one_program(&self, name: &str) -> OwnStage {
         let upstream = Relay::start(self.upstream.address());
-        let proxy = start_proxy(&self.primaries, &upstream.address()).await;
+        let mut options = options(&self.primaries, &upstream.address());
+        if name == "ioredis" {
+            // Only a proxy without shadows answers its ready check during an outage.
+            options =
+                options.set_all(&[("adopt", "*:outage:*"), ("adopt_shadows", "false"), ("upstream_down", "auto")]);
+        }
+        let proxy = Proxy::start(binary(), options).await;
         // Locks work during an outage only if the upstream is known to need no password, which a lock command
         // determines.
         let known = proxy.command(&["RUNLOCK", &format!("{name}:nobody's"), "no token"]).await;
@@ -103,10 +109,10 @@ pub(crate) fn binary() -> PathBuf {
     binary
 }
 
-/// Runs `redlock-proxy adopt` through the proxy at `address`, and returns its output: as an error, unless it exits with 0.
-pub(crate) async fn adopt(address: &str, arguments: &[&str]) -> Result<String, String> {
+/// Runs `redlock-proxy adopt list` against `proxy`, and returns its output: as an error, unless it exits with 0.
+pub(crate) async fn adopt_list(proxy: &Proxy) -> Result<String, String> {
     let mut command = tokio::process::Command::new(binary());
-    let output = command.arg("adopt").args(arguments).args(["--via", address]).output().await.expect("it starts");
+    let output = command.args(["adopt", "list", "--via", &proxy.address()]).output().await.expect("it starts");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() { Ok(text) } else { Err(text) }
 }
@@ -118,10 +124,6 @@ pub(crate) fn options(primaries: &Fleet, upstream: &str) -> ProxyOptions {
     // Keep the connection open during an outage, even for a library that would reconnect.
     let patient = patient.set("upstream_down", "error");
     patient.argument("--upstream").argument(upstream).await_ready()
-}
-
-async fn start_proxy(primaries: &Fleet, upstream: &str) -> Proxy {
-    Proxy::start(binary(), options(primaries, upstream)).await
 }
 
 /// Serves a control port through which a program simulates upstream outages: the line `down` cuts the upstream off, and

@@ -1,7 +1,7 @@
 //! Redisson, `ShedLock`, lock4j and redis-py renew locks through generated stalls and delays: on one server, and through two
 //! proxies whose primaries have the same faults. The proxies must lose no lock that the one server keeps.
 //!
-//! Meanwhile, the Java libraries also renew relayed, pending and switched locks, without faults.
+//! Meanwhile, the Java libraries also renew relayed and pending locks, without faults.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ async fn compare(program: &Program, seed: u64, errors: &NamedTempFile, patience:
     for port in ports(0) {
         pythons.push(start(&redis_py, &[("PRIMARY_PORTS", &port.to_string())], errors, patience).await?);
     }
-    let states = [LockState::Relayed, LockState::Pending, LockState::Switched];
+    let states = [LockState::Relayed, LockState::Pending];
     let moving = join_all(states.map(|state| Deployment::start(state, PATTERNS))).await;
     take_in_each(&mut java, &moving, "true").await?;
 
@@ -73,7 +73,7 @@ async fn compare(program: &Program, seed: u64, errors: &NamedTempFile, patience:
         }
     }
     take_in_each(&mut java, &moving, "false").await?;
-    let listed = stage::adopt(&moving[0].proxies[0].address(), &["list"]).await?;
+    let listed = stage::adopt_list(&moving[0].proxies[0]).await?;
     PATTERNS.split(',').all(|pattern| listed.contains(&format!("\n  - \"{pattern}\""))).then_some(()).ok_or(listed)?;
 
     outcomes.retain(|(_, [is_lost_on_one, _])| !is_lost_on_one);

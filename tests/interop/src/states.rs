@@ -1,4 +1,4 @@
-//! Runs a program that checks its own locks once in each state of a move: relayed, pending, switched and adopted.
+//! Runs a program that checks its own locks once in each state of a move: relayed, pending and adopted.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(crate) async fn check(program: &Program, environment: &Environment, patience
 
     // The first run installs the dependencies.
     let title = run(LockState::Adopted).await?;
-    try_join_all([LockState::Relayed, LockState::Pending, LockState::Switched].map(run)).await?;
+    try_join_all([LockState::Relayed, LockState::Pending].map(run)).await?;
     Ok(title)
 }
 
@@ -51,7 +51,6 @@ impl Deployment {
         let options = patterns.configure(stage::options(&primaries, &upstream.address())).set("max_ttl_ms", 86_400_000);
         let proxies =
             [Proxy::start(stage::binary(), options.clone()).await, Proxy::start(stage::binary(), options).await];
-        patterns.switch(&proxies[0]).await;
         Self { proxies, state, upstream, _primaries: primaries }
     }
 

@@ -156,7 +156,7 @@ impl Connection for Session {
                     _ => Value::Array(evaluated.replies.iter().map(value_of).collect()),
                 }
             }
-            Some(Err(Unserved::Free)) => unreachable!("the programs' code may take a lock"),
+            Some(Err(Unserved::Needs(_))) => unreachable!("the programs' code may take a lock"),
             Some(Err(Unserved::Aborted)) => Value::NullArray,
             Some(Err(Unserved::Refused(error))) => match value_of(&error.into()) {
                 // A proxy that has just started may not know the time yet.

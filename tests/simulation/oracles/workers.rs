@@ -170,16 +170,10 @@ impl World {
 
         if !self.is_troubled(exchange) {
             self.verdict.count("calm lock commands");
-            // An earlier fault may have left the lock on both the upstream and the primaries.
-            if !is_right && !self.has_had_two_holders(worker) {
+            if !is_right {
                 self.judge(Oracle::Relay, Some(worker.lock), None, exchange);
             }
         }
-    }
-
-    fn has_had_two_holders(&self, worker: &Worker) -> bool {
-        let holds: Vec<_> = self.ledger.workers.holds.iter().filter(|it| it.worker.lock == worker.lock).collect();
-        (0..holds.len()).any(|second| holds[..second].iter().any(|first| first.overlaps(holds[second])))
     }
 
     fn is_troubled(&self, exchange: &Exchange) -> bool {

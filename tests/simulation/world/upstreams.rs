@@ -26,6 +26,7 @@ pub(crate) struct Front {
     pub(crate) upstream: usize,
     pub(crate) adopt: &'static [&'static str],
     pub(crate) adopt_pending: &'static [&'static str],
+    pub(crate) lacks_shadows: bool,
     pub(crate) shares_connections: bool,
 }
 
@@ -95,6 +96,7 @@ impl World {
             format!("upstream_sharing={}", if front.shares_connections { "on" } else { "off" }),
             format!("adopt={:?}", front.adopt),
             format!("adopt_pending={:?}", front.adopt_pending),
+            format!("adopt_shadows={}", !front.lacks_shadows),
         ];
 
         let arguments = settings.into_iter().flat_map(|setting| ["--set".into(), OsString::from(setting)]).collect();

@@ -17,7 +17,7 @@ async fn locks_survive_a_failover_of_each_shard() {
     let mut cluster = Cluster::start_with(Kind::any_with(Feature::ClusterBus), 3, 1, settings).await;
     let nodes: Vec<String> = (0..6).map(|node| cluster.address(node)).collect();
     let options = options(cluster.seeds()).set("upstream", nodes.join(","));
-    let proxy = start(options.set("adopt", "lock:*")).await;
+    let proxy = start(options.set("adopt", "lock:*").set("adopt_shadows", false)).await;
 
     // The application's data must not prevent a refill.
     for slot in SLOTS {

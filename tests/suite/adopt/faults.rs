@@ -81,17 +81,6 @@ async fn lock_code_gets_tryagain_without_a_quorum() {
     assert_eq!(proxy.counter("adopted_noquorum").await, 6);
 }
 
-#[apply(simulated)]
-async fn adopted_locks_work_while_the_upstream_is_down() {
-    let (_fleet, mut upstream, proxy) = own(Kind::any()).await;
-    let key = lock();
-    let mut client = proxy.connect().await;
-    assert_eq!(client.call(&["SET", &key, "me", "NX", "PX", "50000"]).await, Value::ok());
-    upstream.kill();
-    assert!(take(&proxy, &key, "you").await.is_null());
-    assert_eq!(release(&proxy, &key, "me").await, Value::Integer(1));
-}
-
 /// Returns the string that a primary stores for a lock with the value `1`, given the grant's ID and three Paxos
 /// ballots: the record's version, the accepted ballot and the promised one.
 fn record(grant: u8, [version, accepted, promised]: [u32; 3]) -> String {

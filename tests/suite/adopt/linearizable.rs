@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use support::linearizable::{Dialect, Profile, Spec, Summary, TcpConnection, Workload};
-use support::{Feature, Fleet, Kind, LockState, Patterns, Proxy, Random, Server, ServerOptions, eventually};
+use support::{Feature, Fleet, Kind, LockState, Patterns, Proxy, Random, Server, ServerOptions};
 
 use super::{adopting, lock};
 use crate::common::{HEAVY, from_environment, patient, start};
@@ -80,13 +80,9 @@ async fn histories_through_two_proxies_are_linearizable() {
     let primaries = Fleet::start(Kind::any(), 3).await;
     let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     let options = || adopting(primaries.addresses(), &upstream).set("max_ttl_ms", MAX_TTL_MS);
-    // The proxies differ, as in the last step of a move.
     let random = &mut Random::new(from_environment("REDLOCK_SEED").unwrap_or(0));
-    let drawn = [LockState::Adopted, LockState::Switched].map(|state| Patterns::draw("lock:", state, random));
+    let drawn = [LockState::Adopted; 2].map(|state| Patterns::draw("lock:", state, random));
     let proxies = [start(drawn[0].configure(options())).await, start(drawn[1].configure(options())).await];
-    for (patterns, proxy) in drawn.iter().zip(&proxies) {
-        patterns.switch(proxy).await;
-    }
     let addresses = proxies.each_ref().map(Proxy::address);
     let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::from_millis(500) };
     let mut total = Summary::default();
@@ -97,30 +93,21 @@ async fn histories_through_two_proxies_are_linearizable() {
     assert!(total.failed * 10 <= total.operations, "too many failures: {total:?}");
 }
 
-/// Each key has its own switch. `Mixed` is left out, since the upstream accepts a lock without an expiry.
+/// A pending proxy takes locks on the upstream, so each key's locks begin in both places. `Mixed` is left out, since the upstream accepts a lock without an
+/// expiry.
 #[tokio::test]
-async fn histories_across_the_switch_of_a_pending_pattern_are_linearizable() {
+async fn histories_through_a_follower_are_linearizable() {
     let _heavy = HEAVY.lock().await;
     let fleet = Fleet::start(Kind::any(), 4).await;
-    let profiles: Vec<_> = Profile::all().skip(1).flat_map(|profile| [profile; 2]).enumerate().collect();
-    let patterns: Vec<String> = profiles.iter().map(|(number, _)| format!("lock:{number}*")).collect();
-    let options = patient(&fleet.addresses()[..3])
-        .set("upstream", fleet[3].address())
-        .set("adopt_pending", patterns.join(","))
-        .set("max_ttl_ms", MAX_TTL_MS);
-    let proxies = [start(options.clone()).await, start(options).await];
-    let addresses = proxies.each_ref().map(Proxy::address);
+    let options = patient(&fleet.addresses()[..3]).set("upstream", fleet[3].address()).set("max_ttl_ms", MAX_TTL_MS);
+    let adopting = start(options.clone().set("adopt", "lock:*")).await;
     let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::from_millis(500) };
-    let programs =
-        profiles.iter().map(|(number, profile)| run(format!("lock:{number}"), spec, *profile, &addresses, false));
-    let switch = async {
-        eventually(async || proxies[0].counter("relay_commands").await >= 150, "commands to be relayed").await;
-        for pattern in &patterns {
-            assert!(!proxies[0].command(&["RLOCKS", "ADOPTION", pattern, "SWITCH"]).await.is_error());
-            proxies[0].command(&["RLOCKS", "ADOPTION", pattern]).await;
-        }
-    };
-    let (summaries, ()) = tokio::join!(join_all(programs), switch);
+
+    let follower = start(options.set("adopt_pending", "lock:*")).await;
+    let addresses = [adopting.address(), follower.address()];
+    let programs = Profile::all().skip(1).map(|profile| run(lock(), spec, profile, &addresses, false));
+    let summaries = join_all(programs).await;
     assert!(summaries.iter().all(|it| it.failed * 10 <= it.operations), "{summaries:?}");
-    assert!(proxies[0].counter("rlock_granted").await > 0);
+    assert!(follower.counter("adopted_commands").await > 0);
+    assert!(adopting.counter("adopted_upstream_commands").await > 0);
 }

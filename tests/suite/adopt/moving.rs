@@ -1,4 +1,4 @@
-//! `redlock-proxy adopt` finds an application's locks, and moves them while it runs.
+//! `redlock-proxy adopt list` finds an application's locks, and they move while it runs.
 
 use std::process::Stdio;
 
@@ -7,12 +7,12 @@ use tokio::process::Command;
 
 use super::hashes::{ENTER, LEAVE};
 use super::{RELEASE, digest, release, take};
-use crate::common::{PROXY, ended, patient, start};
+use crate::common::{PROXY, patient, start};
 
 mod comparison;
 mod list;
+mod load;
 mod pending;
-mod switch;
 
 /// The fourth server is the upstream.
 fn relaying(fleet: &Fleet) -> ProxyOptions {
@@ -23,13 +23,17 @@ fn pending(fleet: &Fleet) -> ProxyOptions {
     relaying(fleet).set("adopt_pending", "*lock:*")
 }
 
-/// Runs `redlock-proxy adopt`, checks its exit code, and returns its output.
-async fn adopt(proxy: &Proxy, arguments: &str, code: i32) -> String {
+fn adopted(fleet: &Fleet) -> ProxyOptions {
+    relaying(fleet).set("adopt", "*lock:*")
+}
+
+/// Returns the output of `redlock-proxy adopt list`.
+async fn list(proxy: &Proxy) -> String {
     let mut command = Command::new(PROXY);
-    command.arg("adopt").args(arguments.split(' ')).args(["--via", &proxy.address()]).stdin(Stdio::null());
+    command.args(["adopt", "list", "--via", &proxy.address()]).stdin(Stdio::null());
     let output = command.output().await.expect("it starts");
     let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("it is text");
-    assert_eq!(output.status.code(), Some(code), "{text}");
+    assert!(output.status.success(), "{text}");
     text
 }
 
@@ -75,7 +79,7 @@ async fn relayed_locks_are_listed_with_the_settings_that_adopt_them() {
     ] {
         client.call(command).await;
     }
-    let listed = adopt(&proxy, "list", 0).await;
+    let listed = list(&proxy).await;
     let squeezed = listed.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
     for line in [
         "job-lock:* 100 30 min 0 ShedLock yes",
@@ -90,60 +94,45 @@ async fn relayed_locks_are_listed_with_the_settings_that_adopt_them() {
     assert!(!["secret", "visits", "\x1b"].iter().any(|text| listed.contains(text)), "{listed}");
 
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
-    std::fs::write(&file, listed.split_once("\n\n").expect("settings").1).expect("it is writable");
+    let settings = listed.split_once("\n\n").expect("settings").1.replace("adopt_pending:", "adopt:");
+    std::fs::write(&file, settings).expect("it is writable");
     let adopting = start(relaying(&fleet).argument("--config").argument(file.path().to_string_lossy())).await;
-    for pattern in ["job-lock:*", "order:*:lock", r"stock\[eu]-*"] {
-        assert_eq!(adopting.command(&["RLOCKS", "ADOPTION", pattern, "SWITCH"]).await, Value::ok());
-    }
     for key in ["job-lock:other", "order:700:lock", "stock[eu]-3", "order:7"] {
         take(&adopting, key, "me").await;
     }
-    // They begin on the upstream, since the first proxy lacks the patterns.
-    assert_eq!(adopting.counter("adopted_upstream_commands").await, 3);
+    assert_eq!(adopting.counter("adopted_commands").await, 3);
 
     for number in 0..600_u32 {
         let name: String = number.to_string().bytes().map(|digit| char::from(digit + 55)).collect();
         client.call(&["SETNX", &format!("{name}-seen"), "1"]).await;
     }
     take(&proxy, "late-lock:a", "me").await;
-    let listed = adopt(&proxy, "list", 0).await;
+    let listed = list(&proxy).await;
     assert!(listed.contains("The list is full") && listed.contains("late-lock:*"), "{listed}");
 }
 
-#[tokio::test]
-async fn locks_move_at_their_release_once_every_proxy_has_the_pattern() {
-    let mut fleet = Fleet::start(Kind::any(), 4).await;
-    let (old, first) = (start(relaying(&fleet)).await, start(pending(&fleet)).await);
-    assert_eq!(take(&old, "lock:leader", "me").await, Value::ok());
-    assert!(take(&first, "lock:leader", "you").await.is_null());
-    assert!(adopt(&first, "switch *lock:* --yes", 1).await.contains(&format!("{} lacks the pattern", old.port())));
-    old.terminate();
-    ended(&old).await;
-    let second = start(pending(&fleet)).await;
-    assert!(adopt(&first, "switch *lock:*", 1).await.contains("pass --yes"));
+#[apply(simulated)]
+async fn a_held_lock_moves_at_its_release() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let (lacking, pending) = (start(relaying(&fleet)).await, start(pending(&fleet)).await);
+    assert_eq!(take(&pending, "lock:leader", "me").await, Value::ok());
+    let adopting = start(adopted(&fleet)).await;
 
-    adopt(&first, "switch *lock:* --yes", 0).await;
-    assert!(take(&second, "lock:leader", "you").await.is_null());
-    assert_eq!(second.command(&["PEXPIRE", "lock:leader", "50000"]).await, Value::Integer(1));
-    assert_eq!(release(&second, "lock:leader", "me").await, Value::Integer(1));
-    assert_eq!(take(&first, "lock:leader", "you").await, Value::ok());
-    adopt(&second, "switch *lock:*", 0).await;
-
-    fleet[3].flushall().await;
-    let last = start(relaying(&fleet).set("adopt", "*lock:*")).await;
-    for proxy in [&first, &second, &last] {
-        assert!(take(proxy, "lock:leader", "me").await.is_null());
+    // First on the upstream, and then on the primaries.
+    for (holder, rival) in [("me", "you"), ("you", "me")] {
+        for proxy in [&lacking, &pending, &adopting] {
+            assert!(take(proxy, "lock:leader", rival).await.is_null());
+            assert_eq!(proxy.command(&["GET", "lock:leader"]).await, Value::bulk(holder));
+            assert_eq!(proxy.command(&["PEXPIRE", "lock:leader", "50000"]).await, Value::Integer(1));
+        }
+        assert_eq!(release(&lacking, "lock:leader", holder).await, Value::Integer(1));
+        assert_eq!(take(&adopting, "lock:leader", rival).await, Value::ok());
+        assert!(fleet.holding("lock:leader").await >= 3, "a quorum and the shadow");
     }
-    for proxy in [&first, &second] {
-        proxy.terminate();
-        ended(proxy).await;
-    }
-    adopt(&last, "clear *lock:* --yes", 0).await;
-    assert_eq!(release(&last, "lock:leader", "you").await, Value::Integer(1));
 }
 
 #[apply(simulated)]
-async fn a_transaction_that_the_switch_interrupts_ends_on_the_upstream() {
+async fn a_transaction_that_adoption_interrupts_ends_on_the_upstream() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(pending(&fleet)).await;
     let (mut watching, mut queuing) = (proxy.connect().await, proxy.connect().await);
@@ -154,15 +143,15 @@ async fn a_transaction_that_the_switch_interrupts_ends_on_the_upstream() {
         assert!(!queuing.call(command).await.is_error());
     }
 
-    run(&proxy, "RLOCKS ADOPTION *lock:* SWITCH; RLOCKS ADOPTION *lock:*").await;
+    let adopting = start(adopted(&fleet)).await;
+    assert_eq!(take(&adopting, "lock:c", "me").await, Value::ok());
     watching.send_raw("MULTI\r\nDEL lock:a\r\nEXEC\r\n").await;
     queuing.send_raw("EXPIRE lock:b 50\r\nEXEC\r\n").await;
     assert_eq!(watching.read_replies(3).await[2], Value::Array(vec![Value::Integer(1)]));
     assert_eq!(queuing.read_replies(2).await[1], Value::Array(vec![Value::Integer(1); 2]));
 
-    assert!(take(&proxy, "lock:b", "you").await.is_null());
-    assert_eq!(watching.call(&["SET", "lock:a", "me", "NX", "EX", "50"]).await, Value::ok());
-    assert_eq!(proxy.counter("adopted_commands").await, 1);
+    assert!(take(&adopting, "lock:b", "you").await.is_null());
+    assert_eq!(watching.call(&["GET", "lock:c"]).await, Value::bulk("me"));
 }
 
 #[tokio::test]
@@ -180,7 +169,7 @@ async fn the_printed_settings_work_unedited_for_two_patterns() {
     let before = start(relaying(&fleet)).await;
     application(&before).await;
 
-    let listed = adopt(&before, "list", 0).await;
+    let listed = list(&before).await;
     let (_, settings) = listed.split_once("\n\n").expect("settings");
     assert!(["adopt_pending", "lock:*", "mutex:*"].iter().all(|text| settings.contains(text)), "{listed}");
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
@@ -189,15 +178,7 @@ async fn the_printed_settings_work_unedited_for_two_patterns() {
     application(&start(relaying(&fleet).argument("--config").argument(file.path().to_string_lossy())).await).await;
 }
 
-#[tokio::test]
-async fn a_ttl_that_adoption_would_refuse_prevents_the_switch() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(relaying(&fleet).set("adopt_pending", "lock:*,mutex:*")).await;
-    assert_eq!(proxy.command(&["SET", "lock:long", "me", "NX", "EX", "600"]).await, Value::ok());
-    assert!(adopt(&proxy, "switch lock:* --yes", 1).await.contains("max_ttl_ms"));
-    adopt(&proxy, "switch mutex:* --yes", 0).await;
-}
-
+/// It does so through a follower, and in a second database.
 #[tokio::test]
 async fn a_lock_that_begins_on_the_upstream_is_answered_as_there() {
     const STEPS: &str = "GET K; SET K me NX PX 50000; SET K you NX PX 50000; MGET K; TYPE K; HGET K me; EVAL RELEASE 1 K you; \
@@ -205,9 +186,11 @@ async fn a_lock_that_begins_on_the_upstream_is_answered_as_there() {
         MULTI; SETNX K 1; EXPIRE K 50; EXEC; EVAL RELEASE 1 K 1; EVAL ENTER 1 K me 50000; \
         WATCH K; MULTI; EVAL ENTER 1 K me 50000; EXEC; EVAL LEAVE 1 K me; EVAL LEAVE 1 K me; EVAL LEAVE 1 K me";
     let fleet = Fleet::start(Kind::any(), 4).await;
-    let _lacking = start(relaying(&fleet)).await;
-    for (sharing, version) in [(false, "2"), (true, "3")] {
-        let proxy = start(relaying(&fleet).set("adopt", "lock:*").set("upstream_sharing", sharing)).await;
+    let first = start(adopted(&fleet)).await;
+    run(&first, "SELECT 1; SET lock:first me NX EX 50").await;
+    let ways = [pending(&fleet), adopted(&fleet)].map(|it| [(it.clone(), false, "2"), (it, true, "3")]);
+    for (options, sharing, version) in ways.into_iter().flatten() {
+        let proxy = start(options.set("upstream_sharing", sharing)).await;
         let mut outcomes = Vec::new();
         for mut client in [fleet[3].connect().await, proxy.connect().await] {
             client.call(&["HELLO", version]).await;

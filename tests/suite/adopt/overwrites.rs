@@ -29,7 +29,7 @@ async fn the_setting_protects_the_holder() {
     let (key, mut client) = (lock(), proxy.connect().await);
     assert_eq!(take(&proxy, &key, "holder").await, Value::ok());
     assert!(client.call(&["SET", &key, "late", "xx", "PX", "50000"]).await.is_null());
-    let refusal = format!("ERR '{key}' is held by another value");
+    let refusal = format!("REFUSED '{key}' is held by another value");
     for overwrite in [
         &["SET", &key, "late", "PX", "50000"][..],
         &["SET", &key, "late", "XX", "GET", "KEEPTTL"],

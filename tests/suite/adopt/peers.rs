@@ -1,9 +1,9 @@
-//! Proxies share their scripts, and compare their patterns.
+//! Proxies share their scripts.
 
 use support::{Kind, Value, eventually};
 
-use super::{RELEASE, adopting, lock, pattern_for, take, with_long_locks};
-use crate::common::{ended, patient, start};
+use super::{RELEASE, adopting, lock, take, with_long_locks};
+use crate::common::start;
 
 #[apply(simulated)]
 async fn a_script_that_was_loaded_through_one_proxy_works_through_another() {
@@ -26,19 +26,4 @@ async fn a_script_that_was_loaded_through_one_proxy_works_through_another() {
         assert_eq!(client.read_reply().await, Value::Integer(1));
         assert!(client.read_reply().await.is_error_with("NOSCRIPT"));
     }
-    assert_eq!(first.counter("adopt_differing_proxies").await, 0);
-}
-
-#[apply(simulated)]
-async fn a_proxy_without_the_pattern_is_reported_while_it_runs() {
-    let (fleet, upstream, old) = with_long_locks(Kind::any()).await;
-    let _locks_only = start(patient(fleet.addresses())).await;
-    let patterns = format!("{},job:*", pattern_for(&upstream));
-    let new = start(patient(fleet.addresses()).set("upstream", upstream.address()).set("adopt", patterns)).await;
-    let line = new.wait_for_log("another proxy lacks a pattern").await;
-    assert!(line.contains("job:*") && line.contains(&old.port().to_string()), "{line}");
-    eventually(async || new.counter("adopt_differing_proxies").await == 1, "the proxy to be counted").await;
-    old.terminate();
-    ended(&old).await;
-    eventually(async || new.counter("adopt_differing_proxies").await == 0, "the proxy to be forgotten").await;
 }

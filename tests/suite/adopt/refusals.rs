@@ -14,14 +14,13 @@ async fn non_lock_commands_are_refused_and_never_relayed() {
         let (key, data) = (lock(), unique_key("data"));
         let mut client = proxy.connect().await;
         client.call(&["SET", &data, "v"]).await;
-        let refused: [&[&str]; 12] = [
+        let refused: [&[&str]; 11] = [
             &["SET", &key, "v"],
             &["INCR", &key],
             &["LPUSH", &key, "v"],
             &["MSET", &data, "w", &key, "v"],
             &["RENAME", &data, &key],
             &["COPY", &data, &key],
-            &["DEL", &data, &key],
             &["WATCH", &key, &data],
             &["EVAL", "return redis.call('set', KEYS[1], 'v')", "1", &key],
             &["EVAL", "return redis.call('hset', KEYS[1], 'f', 'v')", "1", &key],
@@ -63,7 +62,7 @@ async fn each_kind_of_refusal_is_counted_and_logged_once() {
         (&["INCR", &key], &key, &not_run),
     ];
     for (command, ..) in ways.iter().flat_map(|way| [way, way]) {
-        assert!(proxy.command(command).await.is_error_with("ERR"), "{command:?}");
+        assert!(proxy.command(command).await.is_error_with(error::REFUSED), "{command:?}");
     }
     assert_eq!((proxy.counter("adopted_commands").await, proxy.counter("adopted_refused").await), (served, 16));
     proxy.wait_for_log(&not_run).await;
@@ -108,14 +107,12 @@ async fn a_key_after_large_values_is_seen_or_the_request_refused() {
     let mut client = proxy.connect().await;
     let [large, too_large] = [300_000, 2_000_000].map(|length| "v".repeat(length));
     assert_eq!(client.call(&["MSET", &data, &large, "other", "v"]).await, Value::ok());
+    assert!(client.call(&["MSET", &data, &large, &key, "v"]).await.is_error_with(&error::not_run("MSET")));
     assert!(
         client
-            .call(&["MSET", &data, &large, &key, "v"])
+            .call(&["MSET", &data, &too_large, "other", "v"])
             .await
-            .is_error_with(&format!("ERR {}", error::not_run("MSET")))
-    );
-    assert!(
-        client.call(&["MSET", &data, &too_large, "other", "v"]).await.is_error_with("ERR a request with several keys")
+            .is_error_with("REFUSED a request with several keys")
     );
     // Single-key commands are not subject to the size limit.
     assert_eq!(client.call(&["SET", &data, &too_large]).await, Value::ok());
@@ -129,12 +126,7 @@ async fn only_the_first_key_of_a_modules_command_is_checked() {
     let Front { upstream, proxy, .. } = Front::start(Kind::any()).await;
     let (key, document) = (lock(), format!("\"{}\"", "v".repeat(2_000_000)));
     assert_eq!(take(&proxy, &key, "me").await, Value::ok());
-    assert!(
-        proxy
-            .command(&["JSON.MSET", &key, "$", "1"])
-            .await
-            .is_error_with(&format!("ERR {}", error::not_run("JSON.MSET")))
-    );
+    assert!(proxy.command(&["JSON.MSET", &key, "$", "1"]).await.is_error_with(&error::not_run("JSON.MSET")));
     let relayed: [&[&str]; 3] = [
         &["JSON.MSET", "large", "$", &document, "small", "$", "1"],
         &["JSON.MGET", "small", &key, "$"],

@@ -9,7 +9,8 @@ use redlock_proxy::command::CommandError;
 use redlock_resp::Version;
 use support::{ByteClient, Feature, Kind, LockState, Proxy, Server, ServerOptions, Value, eventually};
 
-use super::{Front, adopting, lock, take, with_drawn_settings, with_long_locks};
+use super::{Front, adopting, lock, take, with_drawn_settings, with_long_locks, without_shadows};
+use crate::common::texts::error;
 use crate::common::{PROXY, Random, from_environment};
 
 mod deferred;
@@ -42,7 +43,7 @@ async fn outcome(client: &mut ByteClient, script: &str, holder: Option<&str>) ->
 async fn every_wording_is_answered_as_one_server_would() {
     let wordings: Vec<&str> = include_str!("wordings.lua").split("\n-----\n").skip(1).collect();
     assert!(wordings.len() >= 40);
-    let moving = LockState::ALL[..3].iter().map(|state| (Kind::any(), *state));
+    let moving = LockState::ALL[..2].iter().map(|state| (Kind::any(), *state));
     for (kind, state) in Kind::all().iter().map(|kind| (*kind, LockState::Adopted)).chain(moving) {
         let (_primaries, _upstream, proxy) = with_drawn_settings(kind, state, 1 + kind as u64).await;
         let reference = Server::start(kind.or_redis_for(Feature::ReferenceReplies), ServerOptions::default()).await;
@@ -200,7 +201,7 @@ async fn random_scripts_match_redis_byte_for_byte() {
     assert!(changes > seeds / 12 && (seeds / 20..seeds / 2).contains(&errors));
 }
 
-/// Removes the line numbers from the errors that a script has caught, since a pending script runs inside another.
+/// Removes the line numbers from the errors that a script has caught, since a script on the upstream runs inside another.
 fn without_position(value: Value) -> Value {
     match value {
         Value::Array(parts) => Value::Array(parts.into_iter().map(without_position).collect()),
@@ -212,15 +213,18 @@ fn without_position(value: Value) -> Value {
     }
 }
 
-/// The same scripts through a proxy. While a lock is pending, the proxy must predict exactly which of them adoption refuses.
+/// The same scripts through a proxy, and on a lock that stays on the upstream because it is in a second database.
 #[tokio::test]
 async fn random_scripts_are_answered_alike_in_every_state() {
     let reference = Server::start(Kind::Redis, ServerOptions::default()).await;
     let mut direct = reference.connect().await;
-    let stages = join_all(LockState::ALL.map(|state| with_drawn_settings(Kind::Redis, state, 5))).await;
+    let in_order = [LockState::Relayed, LockState::Pending, LockState::Adopted, LockState::Adopted];
+    let stages = join_all(in_order.map(|state| with_drawn_settings(Kind::Redis, state, 5))).await;
     let mut clients = join_all(stages.iter().map(|(.., proxy)| proxy.connect())).await;
+    assert_eq!(take(&stages[3].2, "lock:first", "me").await, Value::ok());
+    assert_eq!(clients[3].call(&["SELECT", "1"]).await, Value::ok());
+
     let random = &mut Random::new(from_environment("REDLOCK_SEED").unwrap_or(0));
-    let mut refusals = 0;
     for _ in 0..300 {
         let body = expand(random, "local a, b, n, t = redis.call('get', KEYS[1]), 2, 3, {}\n$S\n$S\nreturn $V", 4);
         let script = [random.pick(&SHEBANGS), &body].concat();
@@ -229,20 +233,16 @@ async fn random_scripts_are_answered_alike_in_every_state() {
         let expected = outcome(&mut direct, &script, holder).await;
         let found = join_all(clients.iter_mut().map(|client| outcome(client, &script, holder))).await;
 
-        let is_refused = found[3][0].is_error() && found[3][0].text().contains("`adopt`");
-        let before = std::mem::replace(&mut refusals, stages[1].2.counter("adopted_refused").await);
-        // The rehearsal does not know the holder, so it also reports what would be refused with another.
-        let fails_anyway = expected[0].is_error();
-        assert!(!is_refused || fails_anyway || refusals == before + 1, "{holder:?}:\n{script}");
-
-        for (state, found) in LockState::ALL.into_iter().zip(found) {
-            let exact = |reply| if state == LockState::Pending { without_position(reply) } else { reply };
+        for (index, (state, found)) in states.into_iter().zip(found).enumerate() {
+            let is_refused = found[0].is_error_with(error::REFUSED);
+            let exact = |reply| if index == 3 { without_position(reply) } else { reply };
             // An adopted lock always expires.
             if state.is_on_upstream() || !is_refused && expected[2] != Value::Integer(-1) {
-                assert_eq!(found.map(exact), expected.clone().map(exact), "{state:?}, {holder:?}:\n{script}");
+                assert_eq!(found.map(exact), expected.clone().map(exact), "{index}, {holder:?}:\n{script}");
             }
         }
     }
+    assert!(stages[3].2.counter("adopted_upstream_commands").await > 0);
 }
 
 #[tokio::test]
@@ -270,7 +270,7 @@ async fn a_digest_is_known_once_its_script_has_been_seen() {
 
 #[tokio::test]
 async fn a_script_is_loaded_while_the_upstream_is_down() {
-    let Front { mut upstream, proxy, .. } = Front::start(Kind::any()).await;
+    let (_primaries, mut upstream, proxy) = without_shadows(Kind::any()).await;
     let (key, digest) = (lock(), super::digest(&upstream, UNLOCK).await);
     assert_eq!(take(&proxy, &key, "me").await, Value::ok());
     upstream.kill();

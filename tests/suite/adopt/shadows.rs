@@ -1,14 +1,15 @@
 //! An adopted lock occupies its key on the upstream, and a lock that lives there is served there.
 
 use futures_util::future::join_all;
-use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, Value, eventually};
+use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Relay, Server, Value, eventually};
 
 use super::hashes::{ENTER, LEAVE};
 use super::{RELEASE, release, take};
 use crate::common::{PROXY, ended, former, patient, start, voters};
 
-mod marks;
 mod native;
+mod off;
+mod outages;
 mod patterns;
 mod rights;
 
@@ -19,6 +20,19 @@ fn lacking(fleet: &Fleet) -> ProxyOptions {
 
 fn adopting(fleet: &Fleet) -> ProxyOptions {
     lacking(fleet).set("adopt", "lock:*")
+}
+
+fn unshadowed(fleet: &Fleet) -> ProxyOptions {
+    adopting(fleet).set("adopt_shadows", false)
+}
+
+/// Runs the commands in one transaction, and returns the reply to `EXEC`.
+async fn transaction(client: &mut ByteClient, commands: &[&[&str]]) -> Value {
+    assert_eq!(client.call(&["MULTI"]).await, Value::ok());
+    for command in commands {
+        client.call(command).await;
+    }
+    client.call(&["EXEC"]).await
 }
 
 async fn takes(client: &mut ByteClient, key: &str, value: &str) -> bool {
@@ -47,7 +61,6 @@ async fn a_shadow_excludes_direct_clients_for_as_long_as_its_lock() {
         assert_eq!(upstream.command(&["EVAL", RELEASE, "1", "lock:a", "me"]).await, Value::Integer(0));
         eventually(async || (1..21_000).contains(&left_ms("lock:a").await), "the grant's expiry").await;
 
-        // A rival's entry ends with its command.
         assert!(take(&proxy, "lock:a", "you").await.is_null());
         assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "40000"]).await, Value::Integer(1));
         eventually(async || (21_000..41_000).contains(&left_ms("lock:a").await), "the renewal's expiry").await;
@@ -60,7 +73,7 @@ async fn a_shadow_excludes_direct_clients_for_as_long_as_its_lock() {
         assert!(refusal != entered && !refusal.is_error(), "{kind}: {refusal:?}");
         proxy.command(&["EVAL", LEAVE, "1", "lock:h", "me"]).await;
         vanishes(upstream, "lock:h").await;
-        assert_eq!(proxy.counter("adopted_upstream_commands").await + proxy.counter("adopted_without_shadow").await, 0);
+        assert_eq!(proxy.counter("adopted_upstream_commands").await, 0);
     }
 }
 
@@ -89,7 +102,7 @@ async fn a_lock_on_the_upstream_ends_there() {
 }
 
 #[apply(simulated)]
-async fn a_renewal_restores_a_lost_shadow_and_a_stale_one_refuses_no_proxy() {
+async fn a_renewal_restores_a_shadow_and_a_stale_one_refuses_no_proxy() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;
     let proxy = start(adopting(&fleet)).await;
     assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
@@ -127,57 +140,6 @@ async fn a_crowd_of_direct_and_proxied_clients_loses_no_update() {
 }
 
 #[apply(simulated)]
-async fn a_holder_may_use_any_proxy_while_the_pattern_is_added_and_removed() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let mut proxies = [start(lacking(&fleet)).await, start(lacking(&fleet)).await];
-    let pending = lacking(&fleet).set("adopt_pending", "lock:*");
-    let mut held: Vec<String> = Vec::new();
-
-    for (step, options) in [adopting(&fleet), adopting(&fleet), pending.clone(), pending].into_iter().enumerate() {
-        let restarted = &mut proxies[step % 2];
-        restarted.terminate();
-        ended(restarted).await;
-        *restarted = start(options).await;
-
-        for (number, proxy) in proxies.iter().enumerate() {
-            held.push(format!("lock:{step}:{number}"));
-            assert_eq!(take(proxy, &held[held.len() - 1], "me").await, Value::ok());
-        }
-        for (proxy, key) in proxies.iter().flat_map(|proxy| held.iter().map(move |key| (proxy, key))) {
-            assert!(take(proxy, key, "you").await.is_null(), "step {step}: {key}");
-            assert_eq!(proxy.command(&["GET", key]).await, Value::bulk("me"), "step {step}: {key}");
-        }
-    }
-
-    // The first were taken beside a proxy without the pattern, and the last on the way back.
-    for (key, is_on_upstream) in [("lock:0:0", true), ("lock:1:1", false), ("lock:3:0", true), ("lock:3:1", true)] {
-        assert_eq!(fleet[3].command(&["GET", key]).await == Value::bulk("me"), is_on_upstream, "{key}");
-    }
-    for key in &held {
-        assert_eq!(release(&proxies[0], key, "me").await, Value::Integer(1));
-        vanishes(&fleet[3], key).await;
-    }
-}
-
-#[apply(simulated)]
-async fn a_proxy_without_the_pattern_may_restart_during_the_move() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let (old, proxy) = (start(lacking(&fleet)).await, start(adopting(&fleet)).await);
-    eventually(async || proxy.counter("adopt_differing_proxies").await == 1, "the proxies to meet").await;
-    old.terminate();
-    ended(&old).await;
-    eventually(async || proxy.counter("adopt_differing_proxies").await == 0, "the proxy to leave").await;
-    assert_eq!(take(&proxy, "lock:meanwhile", "me").await, Value::ok());
-
-    let old = start(lacking(&fleet)).await;
-    old.command(&["PING"]).await;
-    assert_eq!(take(&proxy, "lock:afterwards", "me").await, Value::ok());
-    for key in ["lock:meanwhile", "lock:afterwards"] {
-        assert_eq!(release(&old, key, "me").await, Value::Integer(1), "{key}");
-    }
-}
-
-#[apply(simulated)]
 async fn a_script_may_get_its_commands_as_arguments() {
     const CALL: &str = "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
     let fleet = Fleet::start(Kind::any(), 4).await;
@@ -199,18 +161,18 @@ async fn a_script_may_get_its_commands_as_arguments() {
 #[apply(simulated)]
 async fn an_upstream_that_is_a_primary_is_refused_under_any_name() {
     let fleet = Fleet::start(Kind::any(), 4).await;
-    let alias = support::Relay::start(fleet[0].address());
+    let alias = Relay::start(fleet[0].address());
     for upstream in [alias.address(), format!("redis://{}/1", alias.address())] {
         let proxy = start(adopting(&fleet).set("upstream", upstream)).await;
         proxy.wait_for_log("the upstream is one of the primaries").await;
-        assert!(take(&proxy, "lock:a", "me").await.is_error_with("ERR the upstream is one of the primaries"));
+        assert!(take(&proxy, "lock:a", "me").await.is_error_with("REFUSED"));
     }
 }
 
 #[apply(simulated)]
 async fn an_upstream_that_was_a_primary_or_has_a_prefix_is_served() {
     let fleet = Fleet::start(Kind::any(), 4).await;
-    let alias = support::Relay::start(fleet[0].address());
+    let alias = Relay::start(fleet[0].address());
     let marker = "redlock-proxy:marker";
     let prefixed = adopting(&fleet).set("upstream", alias.address()).set("key_prefix", "locks:");
     for (options, upstream) in [(adopting(&fleet), &fleet[3]), (prefixed, &fleet[0])] {
@@ -220,15 +182,6 @@ async fn an_upstream_that_was_a_primary_or_has_a_prefix_is_served() {
         eventually(async || upstream.calls("exists").await >= before + 2, "the check to end").await;
         assert_eq!(take(&proxy, &format!("lock:{}", upstream.port()), "me").await, Value::ok());
     }
-}
-
-#[apply(simulated)]
-async fn a_proxy_of_another_upstream_keeps_no_lock_from_the_primaries() {
-    let fleet = Fleet::start(Kind::any(), 5).await;
-    let _other = start(lacking(&fleet).set("upstream", fleet[4].address())).await;
-    let proxy = start(adopting(&fleet)).await;
-    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-    assert_eq!([proxy.counter("rlock_granted").await, proxy.counter("adopt_differing_proxies").await], [1, 0]);
 }
 
 #[tokio::test]
@@ -250,7 +203,7 @@ async fn a_lock_without_an_expiry_stays_on_the_upstream() {
 }
 
 #[apply(simulated)]
-async fn a_second_database_locks_on_the_upstream_while_the_first_uses_the_pattern() {
+async fn a_second_database_locks_on_the_upstream_during_a_claim() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let options = adopting(&fleet).set("adopt", "lock:*,job:*").set("max_ttl_ms", 3_000);
     let (first, second) = (start(options.clone()).await, start(options).await);
@@ -283,7 +236,7 @@ async fn a_second_database_locks_on_the_upstream_while_the_first_uses_the_patter
 }
 
 #[apply(simulated)]
-async fn of_two_databases_that_claim_a_pattern_at_once_one_gets_the_primaries() {
+async fn of_two_databases_that_claim_a_pattern_at_once_one_gets_it() {
     let fleet = Fleet::start(Kind::any(), 4).await;
     let proxies = [start(adopting(&fleet)).await, start(adopting(&fleet)).await];
     let (mut one, mut other) = (proxies[0].connect().await, proxies[1].connect().await);
@@ -301,9 +254,7 @@ async fn pollers_whose_attempts_renew_a_lock_share_its_entry() {
     let poll = async |_| {
         let mut client = proxy.connect().await;
         for _ in 0..10 {
-            for command in [&["MULTI"][..], &["SETNX", "lock:a", "me"], &["EXPIRE", "lock:a", "50"], &["EXEC"]] {
-                client.call(command).await;
-            }
+            transaction(&mut client, &[&["SETNX", "lock:a", "me"], &["EXPIRE", "lock:a", "50"]]).await;
         }
     };
     join_all((0..10).map(poll)).await;
@@ -338,45 +289,6 @@ async fn a_direct_clients_expiry_on_a_shadow_ends_no_entry() {
     }
 }
 
-#[apply(simulated)]
-async fn a_long_pipeline_is_no_silence_of_the_upstream() {
-    const LOCKS: usize = 3_000;
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(adopting(&fleet)).await;
-    let mut client = proxy.connect().await;
-    for number in 0..LOCKS {
-        client.send(&["SET", &format!("lock:{number}"), "me", "NX", "EX", "50"]).await;
-    }
-    for _ in 0..LOCKS {
-        assert_eq!(client.read_reply().await, Value::ok());
-    }
-    assert_eq!(proxy.counter("adopted_without_shadow").await, 0);
-}
-
-#[apply(simulated)]
-async fn a_lock_in_both_places_is_renewed_in_neither() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(adopting(&fleet)).await;
-    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-    fleet[3].command(&["SET", "lock:a", "direct", "EX", "50"]).await;
-
-    for holder in ["me", "direct"] {
-        let script = "if redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('expire',KEYS[1],50) end return 0";
-        assert!(proxy.command(&["EVAL", script, "1", "lock:a", holder]).await.is_error_with("TRYAGAIN"));
-    }
-}
-
-#[apply(simulated)]
-async fn without_shadows_the_upstream_gets_no_command() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(adopting(&fleet).set("adopt_shadows", false)).await;
-    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-    assert_eq!(proxy.command(&["SETNX", "lock:a", "you"]).await, Value::Integer(0));
-    assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
-    assert!(proxy.command(&["SETNX", "lock:a", "you"]).await.is_error());
-    assert_eq!(fleet[3].calls_of(["eval", "evalsha", "scan"]).await, [0; 3]);
-}
-
 #[tokio::test]
 async fn locks_stay_held_through_an_upgrade_from_the_previous_release() {
     let fleet = Fleet::start(Kind::any(), 4).await;
@@ -399,25 +311,8 @@ async fn locks_stay_held_through_an_upgrade_from_the_previous_release() {
     }
 }
 
-#[apply(simulated)]
-async fn no_lock_begins_on_the_upstream_beside_a_proxy_without_shadows() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let (blind, _lacking) = (start(adopting(&fleet).set("adopt_shadows", false)).await, start(lacking(&fleet)).await);
-    let proxy = start(adopting(&fleet)).await;
-    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-    assert!(take(&blind, "lock:a", "you").await.is_null());
-    assert!(proxy.command(&["SETNX", "lock:b", "me"]).await.is_error());
-
-    // It may return, until another proxy has taken its place.
-    blind.terminate();
-    ended(&blind).await;
-    assert!(proxy.command(&["SETNX", "lock:b", "me"]).await.is_error());
-    let _successor = start(adopting(&fleet)).await;
-    eventually(async || proxy.command(&["SETNX", "lock:b", "me"]).await == Value::Integer(1), "it to leave").await;
-}
-
 #[tokio::test]
-async fn an_upstream_that_is_a_primary_needs_other_keys_for_its_shadows() {
+async fn an_upstream_that_is_a_primary_needs_other_keys_for_shadows() {
     for (setting, is_refused) in
         [("adopt_shadows=true", true), ("adopt_shadows=false", false), ("key_prefix=a:", false)]
     {
@@ -425,4 +320,28 @@ async fn an_upstream_that_is_a_primary_needs_other_keys_for_its_shadows() {
         let output = support::run_program(PROXY, &[&servers[..], &["--set", setting]].concat(), &[]).await;
         assert_eq!(String::from_utf8_lossy(&output.stderr).contains("would be one key"), is_refused, "{output:?}");
     }
+}
+
+/// Dragonfly stops all of its threads for a script with that flag.
+#[apply(simulated)]
+async fn only_a_write_to_an_undeclared_key_gets_dragonflys_flag() {
+    const WAKE: &str = "local list = KEYS[2] or ARGV[1] redis.call('del', KEYS[1], list) \
+        redis.call('rpush', list, 1) return redis.call('pexpire', list, 50000) and 1";
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let link = Relay::start(fleet[3].address());
+    let proxy = start(adopting(&fleet).set("upstream", link.address())).await;
+    let mut client = proxy.connect().await;
+    link.hold_from("allow-undeclared-keys");
+
+    for command in [&["EVAL", RELEASE, "1", "lock:a", "direct"], &["EVAL", WAKE, "2", "lock:a", "signal"]] {
+        assert!(takes_directly(&fleet[3], "lock:a").await);
+        assert_eq!(client.call(command).await, Value::Integer(1));
+    }
+
+    assert!(takes_directly(&fleet[3], "lock:a").await);
+    client.send(&["EVAL", WAKE, "1", "lock:a", "undeclared"]).await;
+    link.holding().await;
+    link.heal();
+    assert_eq!(client.read_reply().await, Value::Integer(1));
+    assert_eq!(fleet[3].command(&["LLEN", "undeclared"]).await, Value::Integer(1));
 }

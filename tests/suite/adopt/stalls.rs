@@ -21,10 +21,16 @@ struct Stage {
 
 impl Stage {
     async fn start() -> Self {
+        Self::with_shadows(true).await
+    }
+
+    async fn with_shadows(has_shadows: bool) -> Self {
         let fleet = Fleet::start(Kind::any(), 4).await;
         let mut relays = relays(&fleet);
         relays.truncate(3);
-        let adopting = |options: ProxyOptions| options.set("upstream", fleet[3].address()).set("adopt", "lock:*");
+        let adopting = |options: ProxyOptions| {
+            options.set("upstream", fleet[3].address()).set("adopt", "lock:*").set("adopt_shadows", has_shadows)
+        };
         let proxy = start(adopting(ProxyOptions::new(relays.iter().map(Relay::address)))).await;
         let other = start(adopting(ProxyOptions::new(&fleet.addresses()[..3]))).await;
         Self { fleet, relays, proxy, other }
@@ -178,7 +184,7 @@ async fn a_delayed_del_ends_the_lock_that_was_held_when_it_arrived() {
 /// Only the second lock of each pair changes hands, with the same value. The connection's own take must not vouch for it.
 #[apply(simulated)]
 async fn a_release_behind_a_data_command_ends_only_an_older_grant() {
-    let mut stage = Stage::start().await;
+    let mut stage = Stage::with_shadows(false).await;
     let mut keys = Vec::new();
     for through in [&stage.proxy, &stage.other] {
         keys.push([stage.taken(through).await, stage.taken(through).await]);
@@ -194,7 +200,7 @@ async fn a_release_behind_a_data_command_ends_only_an_older_grant() {
     assert_eq!(client.call(&["GET", "page"]).await, Value::NullBulk);
     stage.fleet[3].pause();
     client.send(&["GET", "page"]).await;
-    client.send(&["SETNX", &own, "me"]).await;
+    client.send(&["SET", &own, "me", "NX", "PX", "50000"]).await;
     for key in keys.iter().flatten().chain([&own]) {
         client.send(&["EVAL", RELEASE, "1", key, "me"]).await;
     }
@@ -309,7 +315,7 @@ async fn a_delayed_take_that_renews_prolongs_a_later_grant() {
 }
 
 #[apply(simulated)]
-async fn a_delayed_release_spares_a_later_grant_whose_granter_has_gone() {
+async fn a_delayed_release_spares_a_later_grant_whose_granter_is_gone() {
     let stage = Stage::start().await;
     let key = stage.taken(&stage.proxy).await;
     let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
@@ -404,7 +410,7 @@ async fn a_release_that_follows_a_reply_after_a_freeze_is_in_time() {
 }
 
 #[apply(simulated)]
-async fn a_release_behind_a_full_window_of_a_frozen_proxy_spares_a_later_grant() {
+async fn a_release_behind_a_full_window_spares_a_later_grant() {
     let stage = Stage::start().await;
     let key = stage.taken(&stage.proxy).await;
     let mut client = stage.proxy.connect().await;
@@ -442,7 +448,7 @@ async fn a_set_that_follows_its_release_is_not_taken_for_a_holder() {
 }
 
 #[apply(simulated)]
-async fn a_release_that_waits_survives_a_renewal_and_its_granters_exit() {
+async fn a_waiting_release_survives_a_renewal_and_its_granters_exit() {
     let stage = Stage::start().await;
     let keys = [stage.taken(&stage.proxy).await, stage.taken(&stage.other).await, stage.taken(&stage.other).await];
     let mut client = stage.send(&["BLPOP", "jobs", "0"]).await;
@@ -493,7 +499,7 @@ async fn a_release_after_a_failed_acquisition_does_not_wait() {
 }
 
 #[apply(simulated)]
-async fn in_a_long_outage_a_release_yields_to_later_commands_and_goes_on() {
+async fn in_an_outage_a_release_yields_to_later_commands_and_goes_on() {
     let stage = Stage::start().await;
     let [own, renewed, alone] =
         [stage.taken(&stage.proxy).await, stage.taken(&stage.proxy).await, stage.taken(&stage.proxy).await];
@@ -545,6 +551,25 @@ async fn a_change_whose_votes_are_lost_takes_effect_once() {
         assert_eq!(client.read_reply().await, Value::ok(), "{reached}");
         assert_eq!(stage.other.command(&["GET", &key]).await, Value::bulk("me+more"), "{reached}");
         voters(&stage.proxy, 3).await;
+    }
+}
+
+#[apply(simulated)]
+async fn takes_whose_votes_are_lost_share_one_entry_of_the_shadow() {
+    let stage = Stage::start().await;
+    for value in ["first holder", "second holder", "third holder"] {
+        stage.relays.iter().for_each(|relay| relay.hold_from(value));
+        let mut client = stage.send(&["SET", "lock:a", value, "NX", "PX", "50000"]).await;
+        join_all(stage.relays.iter().map(Relay::holding)).await;
+        stage.disconnect().await;
+        assert!(client.read_reply().await.is_error_with("TRYAGAIN"));
+        stage.heal();
+        voters(&stage.proxy, 3).await;
+
+        // This follows the update of the shadow.
+        client.call(&["GET", "data"]).await;
+        let shadow = stage.fleet[3].get("lock:a").await.unwrap_or_default();
+        assert_eq!(shadow.matches('=').count(), 1, "{value}: {shadow}");
     }
 }
 

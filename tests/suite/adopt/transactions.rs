@@ -3,7 +3,7 @@
 use support::resp::encode_command;
 use support::{ByteClient, Feature, Kind, Value};
 
-use super::{Front, lock, take};
+use super::{Front, lock, take, without_shadows};
 use crate::common::texts::error;
 
 /// Test scenarios, each a sequence of commands separated by semicolons. `K` and `L` stand for lock keys, and `D` for a
@@ -103,8 +103,7 @@ async fn unsupported_transactions_are_not_partly_run() {
         "WATCH K; MULTI; DEL K; INCR D; EXEC",
         "WATCH K; MULTI; DEL K; DEL L; EXEC",
         "WATCH K; MULTI; DEL K L; EXEC",
-        "DEL K D",
-        &format!("DEL K{}", " L".repeat(64)),
+        "MULTI; DEL K D; EXEC",
         "WATCH K; WATCH D; MULTI; DEL K; EXEC",
         "WATCH K; MULTI; EXPIRE K 5000; EXEC",
         "WATCH D; WATCH K",
@@ -114,7 +113,8 @@ async fn unsupported_transactions_are_not_partly_run() {
     ] {
         let replies = through(&front, &format!("{scenario}; GET K; EXISTS D"), &key, Sending::Pipelined).await;
         let [.., end, holder, data] = &replies[..] else { panic!("{scenario}") };
-        assert!(end.is_null() || end.is_error_with("E"), "{scenario}: {replies:?}");
+        let is_refused = end.is_error_with("EXECABORT") || end.is_error_with(error::REFUSED);
+        assert!(end.is_null() || is_refused, "{scenario}: {replies:?}");
         assert_eq!((holder, data), (&Value::bulk("me"), &Value::Integer(0)), "{scenario}");
     }
 }
@@ -172,10 +172,11 @@ async fn a_transaction_cannot_take_a_lock_and_use_data() {
 
 #[apply(simulated)]
 async fn a_watched_lock_is_released_while_the_upstream_is_down() {
-    let (mut front, key) = (Front::start(Kind::any()).await, lock());
-    assert_eq!(take(&front.proxy, &key, "me").await, Value::ok());
-    front.upstream.kill();
-    let replies = through(&front, "WATCH K; GET K; MULTI; DEL K; EXEC", &key, Sending::OneByOne).await;
+    let ((_primaries, mut upstream, proxy), key) = (without_shadows(Kind::any()).await, lock());
+    assert_eq!(take(&proxy, &key, "me").await, Value::ok());
+    upstream.kill();
+    let clients = [proxy.connect().await, proxy.connect().await];
+    let replies = run_scenario(clients, "WATCH K; GET K; MULTI; DEL K; EXEC", &key, Sending::OneByOne).await;
     assert_eq!(replies.last(), Some(&Value::Array(vec![Value::Integer(1)])));
 }
 

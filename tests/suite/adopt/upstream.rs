@@ -1,4 +1,4 @@
-//! Adopted locks outlive the upstream, however it fails.
+//! Without shadows, adopted locks outlive the upstream, however it fails.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::{RELEASE, adopting, lock};
 use crate::common::{PROXY, start};
 
 async fn options(upstream: &Server) -> ProxyOptions {
-    adopting(shared(Kind::any(), 3).await.addresses(), upstream)
+    adopting(shared(Kind::any(), 3).await.addresses(), upstream).set("adopt_shadows", false)
 }
 
 #[apply(simulated)]
@@ -32,7 +32,7 @@ async fn a_database_can_be_selected_without_the_upstream() {
 }
 
 #[apply(simulated)]
-async fn a_hung_upstream_holds_back_no_renewal_and_a_stalled_one_fails_no_command() {
+async fn a_hang_holds_back_no_renewal_and_a_stall_fails_no_command() {
     let check = async |sharing: bool| {
         let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
         let proxy = start(options(&upstream).await.set("upstream_sharing", sharing).set("upstream_down", "ping")).await;
@@ -102,7 +102,9 @@ async fn the_remedy_for_an_upstream_that_checks_passwords_is_named() {
     const REMEDY: &str = "set `auth.password` or `users`";
     let with_password = ServerOptions { password: Some("secret".into()), ..ServerOptions::default() };
     let upstream = Server::start(Kind::any(), with_password).await;
-    Proxy::start(PROXY, options(&upstream).await).await.wait_for_log(REMEDY).await;
+    let primary = Server::start(Kind::any(), ServerOptions::default()).await;
+    let options = adopting([primary.address()], &upstream).set("adopt_shadows", false);
+    Proxy::start(PROXY, options).await.wait_for_log(REMEDY).await;
     for (setting, is_named) in [("upstream_down=ping", true), ("auth.password=secret", false)] {
         let arguments =
             ["check", "--primary=127.0.0.1:1", "--upstream=127.0.0.1:2", "--set=adopt=lock:*", "--set", setting];

@@ -95,7 +95,7 @@ async fn logged_in_awkwardly(proxy: &Proxy, user: &str) -> Vec<ByteClient> {
 
 #[apply(simulated)]
 async fn a_split_or_pipelined_login_gets_only_its_own_rights() {
-    let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
     set_user(&upstream, "shop", "~shop:* +@all").await;
     let proxy = start(options().await.set("upstream", upstream.address()).set("adopt", "payroll:*")).await;
 
@@ -103,11 +103,7 @@ async fn a_split_or_pipelined_login_gets_only_its_own_rights() {
     for client in &mut clients {
         assert!(call(client, "RLOCK payroll 1000").await.is_error_with(&error::no_permission("shop", "")));
         granted(&client.call(&["RLOCK", &unique_key("shop"), LONGEST_TTL]).await);
-    }
-
-    upstream.pause();
-    for client in &mut clients {
-        assert!(call(client, "SET payroll:may me NX PX 1000").await.is_error_with("UPSTREAMDOWN"));
+        assert_denied(client, "SET payroll:may me NX PX 1000").await;
     }
 }
 

@@ -76,5 +76,4 @@ async fn transactions_on_pending_locks_run_on_a_cluster_of_one_shard() {
         }
         assert_eq!(client.call(&["EXEC"]).await, Value::Array(vec![Value::Integer(1); count]));
     }
-    assert_eq!(proxy.counter("adopted_refused").await, 1, "only the lock without an expiry");
 }

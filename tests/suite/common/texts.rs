@@ -20,6 +20,7 @@ pub(crate) mod error {
     pub(crate) const NO_AUTH: &str = "NOAUTH Authentication required.";
 
     // How longer errors begin.
+    pub(crate) const REFUSED: &str = "REFUSED";
     pub(crate) const UNKNOWN_COMMAND: &str = "ERR unknown command";
     pub(crate) const RBREAK_OFF: &str = "ERR RBREAK is switched off";
     pub(crate) const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
@@ -64,9 +65,9 @@ pub(crate) mod error {
         )
     }
 
-    /// How the refusal of a command on an adopted lock begins, after its code.
+    /// How the refusal of a command on an adopted lock begins.
     pub(crate) fn not_run(command: &str) -> String {
-        format!("{command} is not run")
+        format!("{REFUSED} {command} is not run")
     }
 
     /// How the proxy's NOPERM errors begin.

@@ -151,8 +151,8 @@ async fn refills_own_locks(kind: Kind) {
     }
     assert_eq!(fleet[0].command(&["ZCARD", "read"]).await, Value::Integer(2), "{kind}");
     assert!(!fleet[0].exists("released").await, "{kind}");
-    // Four are flags: that the adopted pattern is in use, by which database, and the two of the proxy's patterns.
-    proxy.wait_for_log("written=13 deleted=1").await;
+    // One is the flag for the adopted pattern's database.
+    proxy.wait_for_log("written=10 deleted=1").await;
 }
 
 #[tokio::test]

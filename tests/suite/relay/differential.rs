@@ -167,9 +167,7 @@ async fn keys_that_are_not_adopted_pass_unchanged() {
         let patterns = Patterns::draw("adopted:", random.pick(&LockState::ALL[1..]), random);
         let adopting = async |_: Kind, upstream: &str| {
             let options = options(primaries.addresses(), upstream).set("connect_timeout_ms", 10_000);
-            let proxy = Proxy::start(PROXY, patterns.configure(options)).await;
-            patterns.switch(&proxy).await;
-            proxy
+            Proxy::start(PROXY, patterns.configure(options)).await
         };
         let twins = Twins::start_with(kind, with_debug(), adopting).await;
         let mut differences = Vec::new();
@@ -197,7 +195,13 @@ async fn password_authentication_behaves_as_on_the_server() {
     ];
     for kind in Kind::all_with(Feature::RepliesBeforeClose) {
         let options = ServerOptions { password: Some("secret".into()), ..ServerOptions::default() };
-        let twins = Twins::start(kind, options).await;
+        // On shared primaries it would follow other tests' patterns, and so wait for a request's keys.
+        let primaries = Fleet::start(kind, 1).await;
+        let alone = async |_: Kind, upstream: &str| {
+            let options = super::options(primaries.addresses(), upstream).set("connect_timeout_ms", 10_000);
+            Proxy::start(PROXY, options).await
+        };
+        let twins = Twins::start_with(kind, options, alone).await;
         let mut differences = Vec::new();
         for script in &scripts {
             let reference = twins.directly(script).await;

@@ -1,6 +1,6 @@
 //! The states through which an application's locks move, and the settings that put patterns into them.
 
-use crate::{Proxy, ProxyOptions, Random, Value};
+use crate::{ProxyOptions, Random};
 
 /// How far a pattern has moved from the upstream to the primaries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,15 +9,13 @@ pub enum LockState {
     Relayed,
     /// It is in `adopt_pending`.
     Pending,
-    /// It is in `adopt_pending`, and its switch is set.
-    Switched,
     /// It is in `adopt`.
     Adopted,
 }
 
 impl LockState {
     /// In the order of a move.
-    pub const ALL: [Self; 4] = [Self::Relayed, Self::Pending, Self::Switched, Self::Adopted];
+    pub const ALL: [Self; 3] = [Self::Relayed, Self::Pending, Self::Adopted];
 
     /// Whether new locks begin on the upstream.
     pub fn is_on_upstream(self) -> bool {
@@ -55,21 +53,12 @@ impl Patterns {
 
     /// Adds `adopt` and `adopt_pending` to `options`.
     pub fn configure(&self, options: ProxyOptions) -> ProxyOptions {
-        let adopted = self.having(&[LockState::Adopted]);
-        let pending = self.having(&[LockState::Pending, LockState::Switched]);
+        let adopted = self.having(LockState::Adopted);
+        let pending = self.having(LockState::Pending);
         options.set("adopt", format!("{adopted:?}")).set("adopt_pending", format!("{pending:?}"))
     }
 
-    /// Sets the switches, and has the proxies read them. The primaries must not be shared with other tests.
-    pub async fn switch(&self, proxy: &Proxy) {
-        proxy.wait_ready().await;
-        for pattern in self.having(&[LockState::Switched]) {
-            assert_eq!(proxy.command(&["RLOCKS", "ADOPTION", pattern, "SWITCH"]).await, Value::ok());
-            proxy.command(&["RLOCKS", "ADOPTION", pattern]).await.items();
-        }
-    }
-
-    fn having(&self, states: &[LockState]) -> Vec<&str> {
-        self.0.iter().filter(|(_, state)| states.contains(state)).map(|(pattern, _)| pattern.as_str()).collect()
+    fn having(&self, wanted: LockState) -> Vec<&str> {
+        self.0.iter().filter(|(_, state)| *state == wanted).map(|(pattern, _)| pattern.as_str()).collect()
     }
 }

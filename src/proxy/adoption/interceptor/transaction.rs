@@ -1,7 +1,7 @@
 //! Transactions on adopted locks.
 //!
 //! There are two kinds of transaction. One that **watches a lock** is handled entirely by the proxy, from WATCH to
-//! EXEC, and needs no upstream. It may only change that lock and publish, because the primaries cannot guard a write to
+//! EXEC. It may only change that lock and publish, because the primaries cannot guard a write to
 //! another server. **Any other** runs on the upstream, and its lock commands are held back. They run after the upstream
 //! has executed its part, and their replies are interleaved with the upstream's. A lock is therefore released after the
 //! writes that it protects, and not at all if those are discarded. For the same reason it may take a lock only if it has
@@ -19,9 +19,9 @@ use crate::command::adopt::{Adopted, ExecElement};
 use crate::limits::{ADOPTED_QUEUED, ADOPTED_QUEUED_BYTES};
 use crate::relay::client::{ABORTED, Action, ConnectionView, Verdict};
 
-pub(super) const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";
+const WATCHED_ALONE: &str = "a transaction that watches it can watch and change no other key";
 
-pub(super) const TAKEN_ALONE: &str = "a transaction that takes it can have no other commands, and watch no other key";
+const TAKEN_ALONE: &str = "a transaction that takes it can have no other commands, and watch no other key";
 
 const ABORTED_TAKE: &str = "EXECABORT Transaction discarded because it takes a lock that the proxy's setting `adopt` \
     keeps apart from other commands. Take the lock first, with a separate command";
@@ -195,7 +195,9 @@ impl Interceptor {
         if view.is_watching() {
             return Err(transaction_error(&code, WATCHED_ALONE));
         }
-        let codes = vec![LockCode::guarded(code.resource.clone(), Arc::clone(code.watch.get_or_insert_default()))];
+        let mut exec = LockCode::guarded(code.resource.clone(), Arc::clone(code.watch.get_or_insert_default()));
+        exec.has_shadow = code.has_shadow;
+        let codes = vec![exec];
         self.transaction =
             Some(Box::new(LockTransaction { stage: TransactionStage::Watching, codes, ..LockTransaction::default() }));
         Ok(run_standalone(vec![code]))
@@ -261,6 +263,6 @@ fn error(text: &'static str) -> Action {
 
 /// Builds the error for a transaction on the lock of `code` that the proxy cannot run. `rule` describes the restriction
 /// that it violates.
-pub(super) fn transaction_error(code: &LockCode, rule: &'static str) -> CommandError {
+fn transaction_error(code: &LockCode, rule: &'static str) -> CommandError {
     CommandError::AdoptedTransaction(shown(code.resource.as_bytes()), rule)
 }

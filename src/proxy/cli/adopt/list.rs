@@ -10,35 +10,31 @@ use redlock_core::lock::Ttl;
 use redlock_net::files::quote;
 use redlock_resp::Answer;
 
-use super::upstream::show_scripts;
-use super::{entries, report};
-use crate::cli::failover::Proxies;
+use super::entries;
+use crate::cli::print;
 use crate::cli::proxy::{Fields, duration, printable, table};
-use crate::cli::{Exit, print};
 use crate::limits::ADOPTED_MARGIN_MAX_MS;
 
-pub(super) async fn list(proxies: &mut Proxies) -> io::Result<Exit> {
-    show_scripts(proxies).await?;
-    let report = report(proxies, None).await?;
-    let relayed = entries(&report, "relayed")?;
+pub(super) fn print_relayed(report: &Answer) -> io::Result<()> {
+    let relayed = entries(report, "relayed")?;
     if relayed.is_empty() {
         print("This proxy has relayed no lock since it started.\n");
-        return Ok(Exit::Done);
+        return Ok(());
     }
     let lines: Vec<_> = relayed.iter().copied().map(line).collect();
     print(&table(["PATTERN", "COUNT", "LONGEST TTL", "DATABASES", "LIBRARY", "ADOPTABLE"], &lines));
-    if Fields::of(&report)?.number("incomplete") == Some(1) {
+    if Fields::of(report)?.number("incomplete") == Some(1) {
         print("The list is full: it lacks further patterns.\n");
     }
     if relayed.iter().any(|found| found.number("unseen") == Some(1)) {
         print(
-            "An unseen script is one that the clients only call by its digest. It works while its lock is pending, and\n\
-             `adopt switch` checks it after one NOSCRIPT. To see a verdict now, send SCRIPT LOAD through this proxy.\n",
+            "An unseen script is one that the clients only call by its digest. Once its lock is adopted, one call gets\n\
+             NOSCRIPT, after which most clients send the text. To see a verdict now, send SCRIPT LOAD through this proxy.\n",
         );
     }
 
-    print_settings(&relayed, Fields::of(&report)?.number("max_ttl"));
-    Ok(Exit::Done)
+    print_settings(&relayed, Fields::of(report)?.number("max_ttl"));
+    Ok(())
 }
 
 fn print_settings(relayed: &[Fields<'_>], current_max_ttl_ms: Option<u64>) {

@@ -34,8 +34,7 @@ fn info_redlock_has_its_fields_in_their_order() {
          rextend_extended:0\nrextend_lost:0\nrextend_noquorum:0\nrextend_records_restored:0\nminority_decisions:0\n\
          rmlock_granted:0\nrmlock_refused:0\nrmlock_noquorum:0\n\
          adopted_commands:0\nadopted_noquorum:0\nadopted_refused:0\nadopted_overwritten:0\nadopted_writes_failed:0\n\
-         adopted_renewals_undecided:0\nadopted_upstream_commands:0\nadopted_without_shadow:0\n\
-         adopt_differing_proxies:0\nadopt_patterns_on_upstream:0\nunadopted_locks:0\n\
+         adopted_renewals_undecided:0\nadopted_upstream_commands:0\nunadopted_locks:0\n\
          upstream_cluster_mode:0\n\
          wait_granted:0\nwait_expired:0\nwait_abandoned:0\nlines:0\nwaiters:2\nwaiters_peak:5\n\
          busy_waiting:0\nbusy_refused:0\n\

@@ -383,11 +383,10 @@ impl UpstreamRelay {
             }
             InternalRequest::Barrier { pending, .. } => Some(self.refuse_with(session, answer, &pending)),
             InternalRequest::Merge(merge) => Some(RelayEvent::ReplyEncoded(merge.merge(&answer, self.mode.version()))),
-            InternalRequest::Exec => self.executed(answer),
+            InternalRequest::Exec => self.executed(session, answer),
             InternalRequest::Discard(error) => {
                 self.mode.discarded();
                 self.client_state.unwatched();
-                self.interceptor.iter_mut().for_each(|interceptor| interceptor.on_discarded());
                 Some(RelayEvent::Reply(Reply::Error(error.into())))
             }
             // The database is selected again on the connection that the client's next `AUTH` opens.
@@ -712,6 +711,8 @@ impl UpstreamRelay {
             }
             // `SELECT 0` is a no-op on a new connection, unless another database is configured.
             Topic::Select => head.words == 2 && head.word(1) == b"0" && self.upstreams.default_database() == 0,
+            // Clients such as ioredis send nothing else until this is answered.
+            _ if head.word(0) == b"info" => head.words == 1 && self.upstreams.stands_in_for_info(),
             _ if head.word(0) == b"ping" => self.upstreams.when_down().answers_ping(),
             _ => command.effect == Effect::Quit,
         }
@@ -773,7 +774,7 @@ impl UpstreamRelay {
                     self.client_id = ClientId::Known(id);
                 }
             }
-            BackgroundRequest::Write(write) => self.on_write_reply(write, answer),
+            BackgroundRequest::Write(write) => write.answered(answer),
             BackgroundRequest::Mode => {
                 self.upstreams.cluster_check().into_iter().for_each(|check| check.note_hello(answer));
             }

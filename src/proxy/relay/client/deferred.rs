@@ -20,6 +20,7 @@ use super::link::{LinkEnd, UpstreamLink};
 use super::{Probe, RequestGate, UpstreamConnection, UpstreamRelay};
 use crate::limits::{DEFERRED_WRITES, LINK_REQUESTS};
 use crate::local::Connection;
+use crate::relay::ConnectOptions;
 
 /// Where the failure of a deferred write is reported.
 pub(crate) trait ReportWrite: Send + Sync {
@@ -34,21 +35,13 @@ pub(super) struct PendingWrite {
     is_sent: bool,
     /// Where the reply goes, if the lock command waits for it.
     reply: Option<oneshot::Sender<Bytes>>,
-    /// Whether the lock command would go on without the reply.
-    is_prompt: bool,
     /// Where a failure is counted and logged. Dropping a write that was never sent is one.
     reported_to: Option<Arc<dyn ReportWrite>>,
 }
 
 impl PendingWrite {
     pub(super) fn new(words: Vec<Bytes>) -> Self {
-        Self { words, is_sent: false, reply: None, is_prompt: false, reported_to: None }
-    }
-
-    pub(super) fn prompt(words: Vec<Bytes>) -> Self {
-        let mut write = Self::new(words);
-        write.is_prompt = true;
-        write
+        Self { words, is_sent: false, reply: None, reported_to: None }
     }
 
     pub(super) fn expect_reply(&mut self) -> oneshot::Receiver<Bytes> {
@@ -61,12 +54,7 @@ impl PendingWrite {
         self.words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink"))
     }
 
-    /// Whether its lock command has stopped waiting for the upstream.
-    fn is_overdue(&self) -> bool {
-        self.is_prompt && self.reply.as_ref().is_some_and(oneshot::Sender::is_closed)
-    }
-
-    fn answered(mut self, answer: &[u8]) {
+    pub(super) fn answered(mut self, answer: &[u8]) {
         if let Some(reply) = self.reply.take() {
             let _ = reply.send(Bytes::copy_from_slice(answer));
         }
@@ -96,12 +84,20 @@ impl fmt::Debug for PendingWrite {
 
 impl UpstreamRelay {
     /// Returns the link for a lock command that starts now.
-    pub(crate) fn link(&mut self) -> UpstreamLink {
-        let database = self.database();
+    pub(crate) fn link(&mut self, connection: &Connection) -> UpstreamLink {
+        let (database, options) = (self.database(), self.connect_options(connection));
+        self.link.get_or_insert_with(|| Box::new(LinkEnd::new())).link(database, options)
+    }
+
+    /// Returns what gives another connection the client's user and database.
+    pub(super) fn connect_options(&self, connection: &Connection) -> ConnectOptions {
         let identity = self.client_state.identity();
-        let is_user_known = identity.user().is_some();
-        let user = identity.credentials.0.first().filter(|_| is_user_known && identity.credentials.has_named_user());
-        self.link.get_or_insert_with(|| Box::new(LinkEnd::new())).link(database, user.cloned(), is_user_known)
+        ConnectOptions {
+            configured_password: self.configured_password(connection),
+            credentials: identity.credentials.clone(),
+            database: identity.database,
+            ..ConnectOptions::default()
+        }
     }
 
     /// Sends the requests that lock commands have made over their links.
@@ -123,10 +119,7 @@ impl UpstreamRelay {
     }
 
     pub(super) fn queue_linked(&mut self, write: PendingWrite) {
-        // It would be answered no sooner. The lock commands in flight bound the other requests that are awaited.
-        let is_futile = write.is_prompt && self.unanswered_writes().any(PendingWrite::is_overdue);
-        let is_excess = !write.is_prompt && self.background_requests.len() + self.deferred.len() >= LINK_REQUESTS;
-        if !is_futile && !is_excess {
+        if self.background_requests.len() + self.deferred.len() < LINK_REQUESTS {
             self.clear_fail_fast_error();
             self.deferred.push(write);
         }
@@ -164,11 +157,6 @@ impl UpstreamRelay {
             self.deferred.extend(writes);
             self.connect_and_send_deferred(connection);
         }
-    }
-
-    pub(super) fn on_write_reply(&self, write: PendingWrite, answer: &[u8]) {
-        self.link.iter().for_each(|link| link.note_reply());
-        write.answered(answer);
     }
 
     /// Fails the requests on locks that wait for a connection which is lost.

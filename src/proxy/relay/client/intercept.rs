@@ -8,15 +8,20 @@ use redlock_core::lock::{Moment, Resource};
 use redlock_resp::{Head, Reply, encode_request};
 use tokio::task::JoinHandle;
 
+use super::login::relaying_denial;
 use super::mode::ConnectionState;
 use super::{InternalRequest, ReadFor, RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::{CommandError, LockCommand};
 use crate::local::Connection;
+use crate::relay::ConnectOptions;
 use crate::router::Route;
 use crate::stream::ClientStream;
 
 /// Sees relayed requests, for all clients that have no interceptor.
 pub(crate) trait Observe: Sync {
+    /// Returns an interceptor for a client, once one is needed.
+    fn interceptor(&self) -> Option<Box<dyn Intercept>>;
+
     /// `request` has as much of the request as has arrived, and may go on beyond its end.
     fn on_relayed(&self, head: &Head, request: &mut [u8], view: ConnectionView<'_>);
 }
@@ -38,8 +43,8 @@ pub(crate) trait Intercept: Send + Sync {
     /// Handles the upstream's reply after [`Action::Exec`]. Returns `None` if the client is to get it unchanged.
     fn on_executed(&mut self, reply: &[u8]) -> Option<Action>;
 
-    /// The relay has discarded the upstream's transaction.
-    fn on_discarded(&mut self);
+    /// The request no longer waits, so the next call of [`Self::on_request`] may be for another.
+    fn on_routed(&mut self);
 
     /// Whether it can answer this request while the upstream is unreachable.
     fn stands_in_for(&self, head: &Head) -> bool;
@@ -70,8 +75,6 @@ pub(crate) enum Verdict {
     Discard(&'static str),
     /// Skip it, and abort any transaction.
     Refuse(CommandError),
-    /// Skip it, and reply with this.
-    Answer(Reply),
 }
 
 /// What to do with a decoded request.
@@ -102,6 +105,22 @@ impl<'a> ConnectionView<'a> {
 
     pub(crate) fn database(self) -> u32 {
         self.relay.database()
+    }
+
+    /// Returns what gives another connection the client's user and database.
+    pub(crate) fn connect_options(self) -> ConnectOptions {
+        self.relay.connect_options(self.session.connection)
+    }
+
+    /// Whether the proxy has been able to follow the client's logins.
+    pub(crate) fn is_user_known(self) -> bool {
+        self.relay.client_state.identity().user().is_some()
+    }
+
+    /// Fails unless the client's user may send the command `name` to the upstream.
+    pub(crate) fn check_relaying(self, name: &str) -> Result<(), CommandError> {
+        let user = self.session.connection.user().filter(|user| !user.rights.relay);
+        user.map_or(Ok(()), |user| Err(relaying_denial(user, name.as_bytes())))
     }
 
     /// Whether the upstream watches a key.
@@ -162,10 +181,6 @@ impl UpstreamRelay {
                 self.mode.poison();
                 if is_muted { RelayStep::Continue } else { RelayStep::Event(RelayEvent::refuse(error)) }
             }
-            Verdict::Answer(reply) => {
-                self.gate = RequestGate::Skipping;
-                RelayStep::Event(RelayEvent::Reply(reply))
-            }
         })
     }
 
@@ -187,11 +202,14 @@ impl UpstreamRelay {
     }
 
     /// Handles the upstream's reply after [`Action::Exec`].
-    pub(super) fn executed(&mut self, answer: BytesMut) -> Option<RelayEvent> {
+    pub(super) fn executed(&mut self, session: &SessionView<'_>, answer: BytesMut) -> Option<RelayEvent> {
         self.mode.discarded();
         self.client_state.unwatched();
         match self.interceptor.as_mut().and_then(|interceptor| interceptor.on_executed(&answer)) {
-            Some(action) => self.act(action),
+            Some(action) => match self.act(action)? {
+                RelayEvent::Routed(route) if !self.is_permitted(session, &route) => self.admit(session, route),
+                event => Some(event),
+            },
             None => Some(RelayEvent::ReplyEncoded(answer)),
         }
     }

@@ -8,6 +8,7 @@ use super::lines::credentials;
 use super::permissions::{Decision, Permissions};
 use super::{RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
 use crate::command::{CommandError, Relayed, Topic, printable};
+use crate::config::User;
 use crate::limits::REASON_BYTES;
 use crate::relay::{Credentials, OpenError};
 use crate::router::{Route, SessionMode};
@@ -28,12 +29,16 @@ impl UpstreamRelay {
             return Some(RelayStep::Wait);
         }
 
-        let action = format!("run the '{}' command: give it `relay: true`", printable(head.word(0), REASON_BYTES));
-        let error = CommandError::NoPermission { user: user.name.to_string(), action };
+        let error = relaying_denial(user, head.word(0));
         self.mode.poison();
         self.gate = RequestGate::Skipping;
         Some(RelayStep::Event(RelayEvent::refuse(error)))
     }
+}
+
+pub(super) fn relaying_denial(user: &User, command: &[u8]) -> CommandError {
+    let action = format!("run the '{}' command: give it `relay: true`", printable(command, REASON_BYTES));
+    CommandError::NoPermission { user: user.name.to_string(), action }
 }
 
 /// Whether the request concerns only the client's own connection. Libraries send those by themselves.

@@ -1,6 +1,6 @@
 //! Limits the lock commands of a client that has logged in to the upstream to what its user may do there.
 //!
-//! That user gets the locks whose keys it may `SET`, and the operator's commands if it has `@admin`. The proxy *probes* for
+//! That user gets the locks whose keys it may `SET`, also adopted ones without shadows, and the operator's commands if it has `@admin`. The proxy *probes* for
 //! that: it sends requests without effect over the client's connection, ahead of a barrier.
 //!
 //! The usual user has all rights, and reads that in its own ACL. Any other is probed with `SET`, which a pause of writes
@@ -31,6 +31,8 @@ pub(super) enum Subject {
     Everything(Bytes),
     AnyKey,
     Key(Bytes),
+    /// Whether the user may read the key of an adopted lock.
+    Read(Bytes),
     /// One of [`ADMIN_COMMANDS`].
     Admin(&'static [&'static [u8]]),
 }
@@ -78,6 +80,7 @@ impl Subject {
             Self::AnyKey => ANY_KEY_PROBE.to_vec(),
             // The options contradict each other, which a server notices after the ACL.
             Self::Key(key) => vec![b"SET", key, b"", b"NX", b"XX"],
+            Self::Read(key) => vec![b"EXISTS", key],
             Self::Admin(words) => words.to_vec(),
         }
     }
@@ -86,6 +89,9 @@ impl Subject {
         let action = match self {
             Self::Key(key) => {
                 format!("use the '{}' lock: allow it to SET that key on the upstream", printable(key, REASON_BYTES))
+            }
+            Self::Read(key) => {
+                format!("read the '{}' lock: allow it EXISTS on that key on the upstream", printable(key, REASON_BYTES))
             }
             _ => format!("run the '{}' command: give it @admin on the upstream", command.name()),
         };
@@ -107,7 +113,7 @@ impl Permissions {
     }
 
     fn decide_by(&self, user: Option<&[u8]>, command: &LockCommand, is_recent: impl Fn(Instant) -> bool) -> Decision {
-        let needs_right = command.is_for_operators() || command.is_on_native_locks();
+        let needs_right = command.is_for_operators() || command.needs_key_rights();
         if !needs_right || self.everything.is_some_and(&is_recent) {
             return Decision::Allowed;
         }
@@ -119,7 +125,8 @@ impl Permissions {
         } else if self.any_key.is_some_and(&is_recent) {
             return Decision::Allowed;
         } else if self.reach == Reach::SomeKeys {
-            let key = |name: &[u8]| Subject::Key(Bytes::copy_from_slice(main_lock(name).unwrap_or(name)));
+            let subject = if command.reads_adopted() { Subject::Read } else { Subject::Key };
+            let key = |name: &[u8]| subject(Bytes::copy_from_slice(main_lock(name).unwrap_or(name)));
             command.resources().iter().map(|resource| key(resource.as_bytes())).collect()
         } else {
             vec![Subject::AnyKey]

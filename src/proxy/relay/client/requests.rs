@@ -195,6 +195,20 @@ impl UpstreamRelay {
     /// Routes the request that starts with `head`, of which enough has arrived to decide whether the proxy or the
     /// upstream handles it.
     fn direct(&mut self, client: &mut ClientStream, session: &SessionView<'_>, head: &Head) -> RelayStep {
+        if self.interceptor.is_none() {
+            self.interceptor = session.observer.interceptor();
+        }
+
+        let step = self.route_request(client, session, head);
+        if let Some(interceptor) = &mut self.interceptor
+            && !matches!(step, RelayStep::Wait | RelayStep::ReadMore)
+        {
+            interceptor.on_routed();
+        }
+        step
+    }
+
+    fn route_request(&mut self, client: &mut ClientStream, session: &SessionView<'_>, head: &Head) -> RelayStep {
         if self.lacks_withheld_password(session, head) {
             return self.refuse_anonymous(session);
         }
@@ -512,7 +526,13 @@ impl UpstreamRelay {
     }
 
     fn read_local(&mut self, client: &mut ClientStream, session: &SessionView<'_>, purpose: ReadFor) -> RelayStep {
-        match client.next_request(&session.limits.for_requests(session.connection.mode())) {
+        let mut limits = session.limits.for_requests(session.connection.mode());
+        // Such a request may name many keys beside a lock. Their handles take at most twice the limit on its bytes.
+        if matches!(purpose, ReadFor::Interceptor) {
+            limits.elements = limits.elements.max(2 * limits.request_bytes / size_of::<bytes::Bytes>());
+        }
+
+        match client.next_request(&limits) {
             Ok(Some(request)) => {
                 self.gate = RequestGate::Open;
                 self.take_local(client, session, purpose, request).map_or(RelayStep::Continue, RelayStep::Event)

@@ -13,14 +13,12 @@ use redlock_locks::set::{PrimarySnapshot, escaped};
 use redlock_resp::Reply;
 use tokio::time::timeout;
 
-use crate::adoption::guard;
 use crate::command::{GrantDetails, HeldLock, Rlocks, glob};
 use crate::config::User;
 use crate::limits::{
     CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES, PERMITS_PER_READ, PLAN_LISTING_TIME, SHOWN_INSPECTIONS, SHOWN_LOCKS,
     SHOWN_QUEUES, SHOWN_SCANS, SHOWN_SEARCH_TIME,
 };
-use crate::relay::client::UpstreamLink;
 use crate::router::Patterns;
 use crate::session::Service;
 
@@ -30,8 +28,6 @@ struct Listing<'a> {
     client: &'a ClientPresence,
     /// The locks that the client may see; `None` for all.
     visible: Option<&'a Patterns>,
-    /// Where the upstream is asked whether the client may see an adopted lock.
-    link: Option<&'a UpstreamLink>,
     locks: Vec<HeldLock>,
     names: HashSet<Bytes>,
     /// Number of locks that may still be added to the `RLOCKS` reply. The field `bytes` has the corresponding budget
@@ -65,11 +61,10 @@ impl From<NoVoteReason> for ListError {
 pub(in crate::session) async fn list(
     command: Rlocks,
     user: Option<&User>,
-    link: Option<&UpstreamLink>,
     service: &Arc<Service>,
     client: &ClientPresence,
 ) -> Reply {
-    let mut listing = Listing { link, ..Listing::new(command.count, user, service, client) };
+    let mut listing = Listing::new(command.count, user, service, client);
     match listing.fill(&command).await {
         Ok(()) => {
             service.details.complete(&mut listing.locks).await;
@@ -131,7 +126,6 @@ impl<'a> Listing<'a> {
             service,
             client,
             visible: user.map(|user| &user.rights.inspect),
-            link: None,
             locks: Vec::new(),
             names: HashSet::new(),
             remaining_count: count,
@@ -236,8 +230,8 @@ impl<'a> Listing<'a> {
             names = self.without_other_owners(&names, command).await;
         }
 
-        let Self { service, client, link, .. } = *self;
-        let reads = stream::iter(names).map(|name| read_holders(service, client, link, command, name));
+        let Self { service, client, .. } = *self;
+        let reads = stream::iter(names).map(|name| read_holders(service, client, command, name));
         let mut found = reads.buffer_unordered(CONCURRENT_INSPECTIONS);
         while !self.is_full()
             && let Some((name, locks)) = found.try_next().await?
@@ -273,14 +267,9 @@ impl<'a> Listing<'a> {
 async fn read_holders(
     service: &Arc<Service>,
     client: &ClientPresence,
-    link: Option<&UpstreamLink>,
     command: &Rlocks,
     name: Resource,
 ) -> Result<(Resource, Vec<HeldLock>), NoQuorum> {
-    if guard::check_read(&name, link, &service.adoption).await.is_err() {
-        return Ok((name, Vec::new()));
-    }
-
     service.coordinator.admit_listing(client, &name).await?;
     let found = service.coordinator.known_holders_of(&name).await;
     let Some(mode) = found.mode else { return Ok((name, Vec::new())) };

@@ -6,7 +6,7 @@ use support::{Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, Server,
 use tokio::time::sleep;
 
 use super::{ENTER, LEAVE, enter};
-use crate::adopt::{Front, adopting, digest, lock};
+use crate::adopt::{adopting, digest, lock, without_shadows};
 use crate::common::{relays, settled, start, voters};
 
 fn latch_of(key: &str, call: u32) -> String {
@@ -142,8 +142,8 @@ async fn no_count_change_starts_after_its_client_may_have_given_up() {
 
 #[apply(simulated)]
 async fn a_latch_outlives_the_upstream_and_the_proxy() {
-    let (Front { primaries, mut upstream, proxy }, key) = (Front::start(Kind::any()).await, lock());
-    let other = start(adopting(primaries.addresses(), &upstream)).await;
+    let ((primaries, mut upstream, proxy), key) = (without_shadows(Kind::any()).await, lock());
+    let other = start(adopting(primaries.addresses(), &upstream).set("adopt_shadows", false)).await;
     for _ in 0..3 {
         enter(&proxy, &key, "me").await;
     }

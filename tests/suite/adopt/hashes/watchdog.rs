@@ -1,6 +1,6 @@
 //! Redisson's watchdog, called by the digests of its scripts.
 
-use support::{Kind, Proxy, Value, unique_key};
+use support::{Kind, Proxy, Server, Value, eventually, unique_key};
 
 use super::{ENTER, enter};
 use crate::adopt::{Front, adopting, lock, take, with_long_locks};
@@ -48,14 +48,34 @@ async fn an_undecided_renewal_keeps_the_watchdog_running() {
     let ((mut fleet, mut upstream, proxy), keys) = (with_long_locks(Kind::any()).await, [lock(), unique_key("plain")]);
     let single = async || proxy.command(&["EVALSHA", SINGLE, "1", &keys[0], "59000", "me"]).await;
     assert_eq!((single().await, renew(&proxy, &keys).await), (Value::Integer(0), vec![0, 0]));
+    // Either lock may live on the upstream.
     upstream.pause();
-    assert_eq!(renew(&proxy, &keys).await, [0, 1]);
+    assert_eq!(renew(&proxy, &keys).await, [1, 1]);
     upstream.kill();
     assert_eq!(renew(&proxy, &keys[1..]).await, [1]);
+    upstream.restart().await;
+    eventually(async || single().await == Value::Integer(0), "the upstream to be used again").await;
+
+    let undecided = proxy.counter("adopted_renewals_undecided").await;
     fleet[0].pause();
     fleet[1].pause();
     assert_eq!(single().await, Value::Integer(1));
-    assert_eq!(proxy.counter("adopted_renewals_undecided").await, 3);
+    assert!(undecided >= 3 && proxy.counter("adopted_renewals_undecided").await == undecided + 1);
+}
+
+#[apply(simulated)]
+async fn the_watchdog_prolongs_a_lock_without_the_upstream() {
+    let (fleet, mut upstream, proxy) = with_long_locks(Kind::any()).await;
+    let keys = [[lock()], [lock()]];
+    for [key] in &keys {
+        assert!(proxy.command(&["EVAL", ENTER, "1", key, "me", "20000"]).await.is_null());
+    }
+
+    for (fail, key) in [Server::pause, Server::kill].into_iter().zip(&keys) {
+        fail(&mut upstream);
+        assert_eq!(renew(&proxy, key).await, [1]);
+        eventually(async || fleet[0].pttl(&key[0]).await > 30_000, "the renewal").await;
+    }
 }
 
 #[apply(simulated)]

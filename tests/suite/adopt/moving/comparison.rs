@@ -1,9 +1,9 @@
-//! Until the switch, generated commands on pending keys get the replies of one server, and leave the same data.
+//! Generated commands on pending and followed keys get the replies of one server, and leave the same data.
 
 use futures_util::future::join_all;
 use support::{Fleet, Kind, Random, Server, ServerOptions, Value};
 
-use super::{LEAVE, RELEASE, digest, relaying};
+use super::{LEAVE, RELEASE, digest, relaying, take};
 use crate::common::{from_environment, start};
 
 const KEYS: [&str; 4] = ["lock:a", "lock:b", "user:block", "data"];
@@ -68,7 +68,9 @@ async fn compare(kind: Kind, sharing: bool, version: &str) {
     let seed: u64 = from_environment("REDLOCK_SEED").unwrap_or(0);
     let random = &mut Random::stream(seed, sharing.into());
     let fleet = Fleet::start_with(kind, 5, ServerOptions::with_plain_pipelines(kind)).await;
-    let options = relaying(&fleet).set("adopt_pending", "lock:*,*lock").set("limits.request_bytes", 16_384);
+    let adopting = start(relaying(&fleet).set("adopt", "lock:*")).await;
+    assert_eq!(take(&adopting, "lock:other", "me").await, Value::ok());
+    let options = relaying(&fleet).set("adopt_pending", "*lock").set("limits.request_bytes", 16_384);
     let proxy = start(options.set("upstream_sharing", sharing)).await;
 
     // The proxy never sees those with the comment.
@@ -105,7 +107,7 @@ async fn compare(kind: Kind, sharing: bool, version: &str) {
         assert!(replies[0] == replies[1], "{context}: {}", shown());
         assert!(round % 20 != 0 || data(&fleet[3]).await == data(&fleet[4]).await, "{context}");
     }
-    assert!(proxy.counter("adopted_refused").await > 0);
+    assert_eq!(proxy.counter("adopted_refused").await, 0);
     assert_eq!(proxy.counter("adopted_commands").await, 0);
 }
 

@@ -1,12 +1,12 @@
-//! `adopt list` suggests the locks that would work, and no data.
+//! `adopt list` suggests the locks that would work, and no data. It shows the adopted locks that live on the upstream.
 
 use support::{Feature, Fleet, Kind, Proxy};
 
-use super::{ENTER, RELEASE, adopt, digest, relaying, run};
+use super::{ENTER, RELEASE, adopted, digest, list, relaying, run, take};
 use crate::common::start;
 
 async fn suggested(proxy: &Proxy) -> Vec<String> {
-    let listed = adopt(proxy, "list", 0).await;
+    let listed = list(proxy).await;
     listed.lines().filter_map(|line| Some(line.strip_prefix("  - ")?.trim_matches('"').to_owned())).collect()
 }
 
@@ -30,15 +30,14 @@ async fn only_keys_that_were_used_as_locks_are_suggested() {
     ] {
         run(&proxy, commands).await;
     }
-    // It could be adopted, but not while it is pending.
     run(&proxy, "SET lock:1 me NX EX 5; EVAL redis.pcall('select',1) 1 lock:1").await;
-    assert_eq!(suggested(&proxy).await, ["*_lock", "import:*", "order:*", "own-lock:*", "task:*"]);
-    let listed = adopt(&proxy, "list", 0).await;
+    assert_eq!(suggested(&proxy).await, ["*_lock", "import:*", "mutex:*", "order:*", "own-lock:*", "task:*"]);
+    let listed = list(&proxy).await;
     let (_, doubtful) = listed.split_once("# Doubtful").expect("a section");
     assert!(doubtful.contains("# - \"session:*\"") && !listed.contains("\nmax_ttl_ms"), "{listed}");
 
     run(&proxy, "SET import:2 me NX EX 3600").await;
-    let listed = adopt(&proxy, "list", 0).await;
+    let listed = list(&proxy).await;
     assert!(listed.contains("# For \"import:*\". The price: no lock at all is granted for 60 min"), "{listed}");
 }
 
@@ -51,14 +50,14 @@ async fn a_running_script_is_suggested_and_judged_once_it_is_seen() {
         run(&proxy, &format!("SET {key} me NX EX 5; EVALSHA {unseen} 1 {key} me")).await;
     }
     assert_eq!(suggested(&proxy).await, ["lock:*"]);
-    assert!(adopt(&proxy, "list", 0).await.contains("NOSCRIPT"));
+    assert!(list(&proxy).await.contains("NOSCRIPT"));
 
     // A client that does not use the proxy is the first to resend it.
     run(&proxy, "SCRIPT FLUSH").await;
     digest(&fleet[3], RELEASE).await;
     run(&proxy, &format!("EVALSHA {unseen} 1 order:1 me; EVAL RELEASE 1 order:1 me")).await;
     assert_eq!(suggested(&proxy).await, ["lock:*", "order:*"]);
-    assert!(!adopt(&proxy, "list", 0).await.contains("unseen"));
+    assert!(!list(&proxy).await.contains("unseen"));
 }
 
 #[tokio::test]
@@ -87,4 +86,59 @@ async fn the_digest_of_redissons_watchdog_needs_no_text() {
     proxy.command(&["EVAL", ENTER, "1", "order:1", "me", "30000"]).await;
     proxy.command(&["EVALSHA", BATCH, "2", "order:1", "order:2", "30000", "me", "me"]).await;
     assert_eq!(suggested(&proxy).await, ["order:*"]);
+}
+
+#[tokio::test]
+async fn what_adoption_would_refuse_is_shown_for_a_pending_pattern() {
+    // The pattern, its commands, and a part of its verdict.
+    const CASES: [(&str, &str, &str); 6] = [
+        ("a:*", "SET a:1 me NX; DEL a:1", "no: give the lock an expiry"),
+        ("b:*", "EVAL BOTH 2 b:1 b:2", "no: script"),
+        ("c:*", "SET c:1 me NX EX 50; EVAL SAVE 2 c:1 state", "no: save data"),
+        ("d:*", "INCR d:1", "no: "),
+        ("e:*", "EVAL OWN 1 e:1 1", "no: "),
+        ("f:*", "SET f:1 me NX EX 600; MGET f:1 state; EVAL ADD 1 f:1 1; DEL f:1 state", "yes"),
+    ];
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(relaying(&fleet).set("adopt_pending", CASES.map(|(pattern, ..)| pattern).join(","))).await;
+    for (_, commands, _) in CASES {
+        run(&proxy, commands).await;
+    }
+
+    let listed = list(&proxy).await;
+    for (pattern, _, verdict) in CASES {
+        let is_shown = listed.lines().any(|line| line.starts_with(pattern) && line.contains(verdict));
+        assert!(is_shown, "{pattern}: {listed}");
+    }
+    assert!(listed.contains("max_ttl_ms: 610000"), "{listed}");
+    assert_eq!(proxy.counter("adopted_refused").await, 0);
+}
+
+#[tokio::test]
+async fn locks_on_the_upstream_are_shown_and_when_one_was_last_met() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let (first, second) = (start(adopted(&fleet)).await, start(adopted(&fleet)).await);
+    let shows = async |proxy: &Proxy, parts: &[&str]| {
+        let listed = list(proxy).await;
+        assert!(parts.iter().all(|part| listed.contains(part)), "{parts:?}: {listed}");
+    };
+    run(&first, "SET lock:adopted me NX EX 50; EVAL ENTER 1 lock:hash me 50000; SET data 1").await;
+    shows(&first, &["*lock:* is adopted with shadows", "now: 0\n", "not in the last week", "is safe if"]).await;
+
+    let mut direct = fleet[3].connect().await;
+    for database in ["2", "0"] {
+        direct.call(&["SELECT", database]).await;
+        direct.call(&["SET", "lock:direct", "me", "EX", "600"]).await;
+    }
+    shows(&first, &["now: 2\n", "lock:direct, in database 0", "lock:direct, in database 2", "NOT safe"]).await;
+
+    assert!(take(&first, "lock:direct", "you").await.is_null());
+    direct.call(&["FLUSHALL"]).await;
+    for proxy in [&first, &second] {
+        shows(proxy, &["now: 0\n", " ago\n"]).await;
+    }
+
+    direct.call(&["SET", "lock:direct", "me", "EX", "600"]).await;
+    let last = start(adopted(&fleet).set("adopt_shadows", false)).await;
+    shows(&last, &["without shadows", "now: 1\n", "TWO HOLDERS"]).await;
 }

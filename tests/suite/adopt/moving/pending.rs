@@ -2,7 +2,7 @@
 
 use support::{Cluster, Feature, Fleet, Kind, Value};
 
-use super::{RELEASE, adopt, pending, relaying, release, run, take};
+use super::{RELEASE, adopted, list, pending, relaying, release, run, take};
 use crate::common::texts::error;
 use crate::common::{ended, patient, start};
 
@@ -34,7 +34,7 @@ async fn locks_move_from_an_upstream_with_hash_slots() {
     for kind in Kind::all_with(Feature::ClusterBus) {
         let (primaries, upstream) = tokio::join!(Fleet::start(kind, 3), Cluster::start(kind, 1, 0));
         let options = patient(primaries.addresses()).set("upstream", upstream.address(0));
-        let proxy = start(options.set("adopt_pending", "lock:*")).await;
+        let proxy = start(options.clone().set("adopt_pending", "lock:*")).await;
         let mut client = proxy.connect().await;
         for _ in 0..20 {
             client.send(&["SET", "lock:a", "me", "NX", "EX", "50"]).await;
@@ -44,10 +44,10 @@ async fn locks_move_from_an_upstream_with_hash_slots() {
             assert_eq!(replies, [Value::ok(), Value::Integer(1)], "{kind}");
         }
         assert!(proxy.command(&["EVAL", RELEASE, "2", "lock:a", "other", "me"]).await.is_error_with("CROSSSLOT"));
-        assert!(adopt(&proxy, "list", 0).await.contains("adopt_pending"));
+        assert!(list(&proxy).await.contains("adopt_pending"));
 
         assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-        adopt(&proxy, "switch lock:* --yes", 0).await;
+        let proxy = start(options.set("adopt", "lock:*")).await;
         run(&proxy, "SET lock:b me NX EX 50").await;
         assert!(primaries.holding("lock:b").await >= 2, "{kind}");
         assert!(upstream.command(&["SET", "lock:b", "you", "NX"]).await.is_null(), "{kind}");
@@ -71,29 +71,36 @@ async fn a_script_that_was_loaded_once_outlives_a_rolling_restart() {
 }
 
 #[tokio::test]
-async fn cluster_clients_prevent_the_switch() {
+async fn cluster_clients_find_the_nodes_until_adoption() {
     let kind = Kind::any_with(Feature::ClusterBus);
     let (primaries, upstream) = tokio::join!(Fleet::start(kind, 1), Cluster::start(kind, 1, 0));
     let options = patient(primaries.addresses()).set("upstream", upstream.address(0));
-    let proxy = start(options.set("adopt_pending", "lock:*")).await;
-    for commands in ["", "WATCH lock:a; MULTI; SET lock:a me NX EX 5; DEL lock:a; EXEC; CLUSTER SLOTS"] {
-        run(&proxy, commands).await;
-        assert!(adopt(&proxy, "switch lock:* --yes", 1).await.contains("--accept cluster"));
-    }
+    let pending = start(options.clone().set("adopt_pending", "lock:*")).await;
+    run(&pending, "WATCH lock:a; MULTI; SET lock:a me NX EX 5; DEL lock:a; EXEC; CLUSTER SLOTS").await;
 
-    adopt(&proxy, "switch lock:* --yes --accept cluster", 0).await;
+    let proxy = start(options.set("adopt", "lock:*")).await;
     assert!(proxy.command(&["CLUSTER", "SLOTS"]).await.is_error_with(error::NO_CLUSTER));
 }
 
 #[tokio::test]
 async fn a_script_that_selects_its_own_database_moves() {
     let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(pending(&fleet)).await;
-    run(&proxy, "SELECT 2; EVAL OWN 1 lock:b 2").await;
-    adopt(&proxy, "switch *lock:* --yes", 0).await;
+    run(&start(pending(&fleet)).await, "SELECT 2; EVAL OWN 1 lock:b 2").await;
 
+    let proxy = start(adopted(&fleet)).await;
     run(&proxy, "SELECT 2; EVAL OWN 1 lock:a 2; EVAL OWN 1 lock:b 2").await;
     assert_eq!([proxy.counter("adopted_commands").await, proxy.counter("adopted_upstream_commands").await], [1, 1]);
     let elsewhere = "redis.pcall('select', 2) return redis.call('setnx', KEYS[1], 'you')";
     assert!(proxy.command(&["EVAL", elsewhere, "1", "lock:b"]).await.is_error());
+}
+
+#[apply(simulated)]
+async fn a_pending_lock_needs_no_right_to_lock() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let users = "[{name: default, nopass: true, relay: true}]";
+    let proxy = start(pending(&fleet).set("users", users)).await;
+    run(&proxy, "SET lock:a me NX EX 50; WATCH lock:a; MULTI; DEL lock:a; EXEC").await;
+
+    let proxy = start(adopted(&fleet).set("users", users)).await;
+    assert!(take(&proxy, "lock:a", "me").await.is_error_with("NOPERM"));
 }

@@ -3,7 +3,7 @@
 use support::resp::encode_command;
 use support::{ByteClient, Kind, Proxy, Server, ServerOptions, Value, eventually, shared};
 
-use crate::adopt::{Front, adopting, lock, take};
+use crate::adopt::{Front, adopting, lock, take, without_shadows};
 use crate::common::texts::error;
 use crate::common::{PROXY, voters};
 
@@ -77,7 +77,7 @@ async fn a_refused_script_changes_neither_key() {
     let uses_reply = "redis.call('del', KEYS[1]) redis.call('incr', 'n') return redis.call('lpush', KEYS[2], 1)";
     let mut client = proxy.connect().await;
     for (script, other) in [(uses_reply, "wake"), (WAKE, &second)] {
-        assert!(client.call(&["EVAL", script, "2", &key, other, "me"]).await.is_error_with("ERR script"));
+        assert!(client.call(&["EVAL", script, "2", &key, other, "me"]).await.is_error_with("REFUSED script"));
     }
     assert_eq!(client.call(&["GET", &key]).await, Value::bulk("me"));
     assert_eq!(upstream.command(&["KEYS", "*"]).await.items(), [Value::bulk(key)]);
@@ -85,7 +85,7 @@ async fn a_refused_script_changes_neither_key() {
 
 #[tokio::test]
 async fn a_failed_write_is_reported_and_the_lock_released() {
-    let (Front { mut upstream, proxy, .. }, key) = (Front::start(Kind::any()).await, lock());
+    let ((_primaries, mut upstream, proxy), key) = (without_shadows(Kind::any()).await, lock());
     upstream.command(&["SET", "wake", "not a list"]).await;
     for (failures, logged) in [(2, "WRONGTYPE"), (4, "was not sent")] {
         assert_eq!(take(&proxy, &key, "me").await, Value::ok());
@@ -99,7 +99,7 @@ async fn a_failed_write_is_reported_and_the_lock_released() {
 
 #[tokio::test]
 async fn waking_does_not_wait_for_the_upstream() {
-    let (Front { mut upstream, proxy, .. }, key) = (Front::start(Kind::any()).await, lock());
+    let ((_primaries, mut upstream, proxy), key) = (without_shadows(Kind::any()).await, lock());
     let mut holder = proxy.connect().await;
     holder.call(&["GET", "state"]).await;
     assert_eq!(holder.call(&["SET", &key, "me", "NX", "EX", "50"]).await, Value::ok());
@@ -120,7 +120,7 @@ async fn a_script_that_saves_data_is_refused_before_anything_changes() {
 
     for (script, key) in [(SAVE, &held), (FINISH, &held), (TAKE, &free)] {
         let reply = proxy.command(&["EVAL", script, "2", key, "state", "me"]).await;
-        assert!(reply.is_error_with("ERR") && reply.text().ends_with(error::WRITE_SEPARATELY), "{reply:?}");
+        assert!(reply.is_error_with(error::REFUSED) && reply.text().ends_with(error::WRITE_SEPARATELY), "{reply:?}");
     }
     assert_eq!(proxy.command(&["EXISTS", &free]).await, Value::Integer(0));
     assert_eq!(proxy.command(&["GET", &held]).await, Value::bulk("me"));

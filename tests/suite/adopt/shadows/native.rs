@@ -1,7 +1,9 @@
 //! `RLOCK` on a key that matches a pattern of `adopt`.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use support::{ByteClient, Fault, Fleet, Kind, Relay, Value, free_port};
 use tokio::time::sleep;
@@ -31,14 +33,32 @@ async fn rlock_waits_for_a_lock_that_lives_on_the_upstream() {
 }
 
 #[apply(simulated)]
-async fn rlock_needs_the_upstream_only_while_the_pattern_is_marked() {
-    let mut fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(adopting(&fleet).set("adopt", "lock:*,job:*")).await;
-    assert_eq!(proxy.command(&["SETNX", "lock:a", "me"]).await, Value::Integer(1));
+async fn waiters_behind_the_upstream_keep_their_order_and_one_polls() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    assert!(takes_directly(&fleet[3], "lock:a").await);
+    let proxies = [start(adopting(&fleet)).await, start(adopting(&fleet)).await];
 
-    fleet[3].kill();
-    granted(&proxy.command(&["RLOCK", "job:a", "30000"]).await);
-    assert!(proxy.command(&["RLOCK", "lock:a", "30000"]).await.is_error_with("UPSTREAMDOWN"));
+    // They wait for longer than their ttl.
+    let (mut waiters, mut polls) = (Vec::new(), Vec::new());
+    for proxy in proxies.iter().cycle().take(6) {
+        let mut waiter = proxy.connect().await;
+        waiter.send(&["RLOCK", "lock:a", "3000", "WAIT", "600000"]).await;
+        let before = fleet[3].calls("evalsha").await;
+        assert!(waiter.is_quiet_for(Duration::from_secs(1)).await);
+        polls.push(fleet[3].calls("evalsha").await - before);
+        waiters.push(waiter);
+    }
+    assert!(polls[5] < 2 * polls[0], "{polls:?}");
+
+    assert!(fleet[3].del("lock:a").await);
+    let served = RefCell::new(Vec::new());
+    let serve = async |(place, mut waiter): (usize, ByteClient)| {
+        let lock = granted(&waiter.read_reply().await);
+        served.borrow_mut().push(place);
+        assert_eq!(waiter.call(&["RUNLOCK", "lock:a", &lock.token]).await, Value::Integer(1));
+    };
+    join_all(waiters.into_iter().enumerate().map(serve)).await;
+    assert_eq!(served.into_inner(), [0, 1, 2, 3, 4, 5]);
 }
 
 #[apply(simulated)]

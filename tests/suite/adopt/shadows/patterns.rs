@@ -1,142 +1,131 @@
-//! A proxy does not start without a pattern whose locks are held on the primaries.
+//! A proxy follows a pattern that others adopt: it serves the held locks, and relays everything else.
 
-use support::{Cluster, Feature, Fleet, Kind, Proxy, ProxyOptions, Value, free_port};
+use std::time::Duration;
 
-use super::{adopting, lacking};
-use crate::adopt::hashes::ENTER;
-use crate::adopt::{release, take};
+use support::{Cluster, Feature, Fleet, Kind, Proxy, ProxyOptions, Value};
+
+use super::{adopting, lacking, takes_directly, transaction, vanishes};
+use crate::adopt::hashes::{ENTER, LEAVE};
+use crate::adopt::{RELEASE, release, take};
 use crate::cluster::options;
-use crate::common::{PROXY, ended, patient, start};
+use crate::common::{PROXY, ended, settled, start};
 
-async fn assert_refused(options: ProxyOptions, lock: &str) {
-    let (status, log) = Proxy::fails(PROXY, free_port(), &options).await;
-    assert_eq!(status.code(), Some(78), "{log}");
-    assert!(log.contains(&format!("lock '{lock}' is held")) && log.contains("add 'lock:*' to `adopt`"), "{log}");
-}
+#[apply(simulated)]
+async fn a_holder_may_use_any_proxy_during_the_move_and_back() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let mut proxies = [(start(lacking(&fleet)).await, ""), (start(lacking(&fleet)).await, "")];
+    let mut held = Vec::new();
 
-async fn assert_serves(options: ProxyOptions) {
-    assert_eq!(start(options).await.command(&["SET", "data", "text"]).await, Value::ok());
+    for (step, setting) in ["adopt", "adopt_pending", "adopt", "adopt", "adopt_pending", ""].into_iter().enumerate() {
+        proxies[step % 2].0.terminate();
+        ended(&proxies[step % 2].0).await;
+        let options = if setting.is_empty() { lacking(&fleet) } else { lacking(&fleet).set(setting, "lock:*") };
+        proxies[step % 2] = (start(options).await, setting);
+
+        for (number, (proxy, setting)) in proxies.iter().enumerate() {
+            let key = format!("lock:{step}:{number}");
+            assert_eq!(take(proxy, &key, "me").await, Value::ok());
+            assert_eq!(fleet[3].command(&["GET", &key]).await == Value::bulk("me"), *setting != "adopt", "{key}");
+            held.push(key);
+        }
+        for (proxy, key) in proxies.iter().flat_map(|(proxy, _)| held.iter().map(move |key| (proxy, key))) {
+            assert!(take(proxy, key, "you").await.is_null(), "step {step}: {key}");
+            assert_eq!(proxy.command(&["GET", key]).await, Value::bulk("me"), "step {step}: {key}");
+            assert_eq!(proxy.command(&["EXPIRE", key, "50"]).await, Value::Integer(1), "step {step}: {key}");
+        }
+    }
+
+    for key in &held {
+        assert_eq!(release(&proxies[1].0, key, "me").await, Value::Integer(1));
+        vanishes(&fleet[3], key).await;
+    }
 }
 
 #[apply(simulated)]
-async fn a_pattern_cannot_be_dropped_while_its_lock_is_held() {
+async fn a_proxy_without_the_pattern_serves_its_held_locks() {
+    for own in [None, Some("lock:z*,job:*")] {
+        let mut fleet = Fleet::start(Kind::any(), 4).await;
+        let prefixed = |options: ProxyOptions| options.set("key_prefix", "a*b:");
+        let crashed = start(prefixed(adopting(&fleet))).await;
+        for key in ["lock:a", "lock:b"] {
+            assert_eq!(take(&crashed, key, "me").await, Value::ok());
+        }
+        assert!(crashed.command(&["EVAL", ENTER, "1", "lock:h", "me", "50000"]).await.is_null());
+        settled(&crashed).await;
+        crashed.kill();
+        fleet[0].kill();
+
+        let options = own.into_iter().fold(lacking(&fleet), |options, own| options.set("adopt", own));
+        let proxy = Proxy::start(PROXY, prefixed(options)).await;
+        let mut client = proxy.connect().await;
+        assert_eq!(client.call(&["GET", "lock:a"]).await, Value::bulk("me"));
+        assert_eq!(client.call(&["EXPIRE", "lock:a", "20"]).await, Value::Integer(1));
+        assert_eq!(transaction(&mut client, &[&["EXPIRE", "lock:b", "20"]]).await.items(), [Value::Integer(1)]);
+        for key in ["lock:a", "lock:b"] {
+            assert!(fleet[1].pttl(format!("a*b:{key}")).await < 30_000, "{key}");
+            assert!(take(&proxy, key, "you").await.is_null() && !takes_directly(&fleet[3], key).await);
+        }
+
+        assert_eq!(client.call(&["EVAL", RELEASE, "1", "lock:a", "me"]).await, Value::Integer(1));
+        assert_eq!(client.call(&["WATCH", "lock:b"]).await, Value::ok());
+        assert_eq!(client.call(&["GET", "lock:b"]).await, Value::bulk("me"));
+        assert_eq!(transaction(&mut client, &[&["DEL", "lock:b"]]).await.items(), [Value::Integer(1)]);
+        assert_eq!(client.call(&["EVAL", LEAVE, "1", "lock:h", "me"]).await, Value::Integer(0));
+        for key in ["lock:a", "lock:b", "lock:h"] {
+            vanishes(&fleet[3], key).await;
+            assert!(!fleet[1].exists(format!("a*b:{key}")).await, "{key}");
+        }
+    }
+}
+
+#[apply(simulated)]
+async fn a_pattern_stays_listed_while_a_follower_renews_a_lock() {
     let fleet = Fleet::start(Kind::any(), 4).await;
+    let brief = |options: ProxyOptions| start(options.set("max_ttl_ms", 5_000));
+    let (follower, proxy) = (brief(lacking(&fleet)).await, brief(adopting(&fleet)).await);
+    assert_eq!(proxy.command(&["SET", "lock:a", "me", "NX", "EX", "5"]).await, Value::ok());
+    proxy.terminate();
+
+    // Longer than an entry of the listing lasts.
+    for _ in 0..60 {
+        assert_eq!(follower.command(&["EXPIRE", "lock:a", "5"]).await, Value::Integer(1));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(release(&brief(lacking(&fleet)).await, "lock:a", "me").await, Value::Integer(1));
+}
+
+#[apply(simulated)]
+async fn another_applications_data_is_relayed_unchanged() {
+    const COMMANDS: &str = "GET lock:a; SET lock:a 1; INCR lock:a; EXPIRE lock:a 9000; PERSIST lock:a; LPUSH lock:b x; \
+        GET lock:b; MGET lock:a data; WATCH lock:a; MULTI; HSET lock:c f 1; SET data 2; INCR lock:a; EXEC; \
+        EVAL return(redis.call('lpop',KEYS[2])) 2 lock:a lock:b; DEL lock:a lock:b lock:c data";
+    let fleet = Fleet::start(Kind::any(), 5).await;
     let proxy = start(adopting(&fleet)).await;
     assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    let other = start(lacking(&fleet).set("upstream", fleet[4].address())).await;
+    other.wait_for_log("another proxy adopts a pattern").await;
 
-    assert_refused(lacking(&fleet), "lock:a").await;
-    assert_refused(lacking(&fleet).set("adopt", "lock:b*,job:*"), "lock:a").await;
-    assert_refused(lacking(&fleet).set("adopt_pending", "lock*"), "lock:a").await;
-    assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "50000"]).await, Value::Integer(1));
+    let mut replies = [Vec::new(), Vec::new()];
+    for (mut client, replies) in [fleet[4].connect().await, other.connect().await].into_iter().zip(&mut replies) {
+        for command in COMMANDS.split(';') {
+            replies.push(client.call(&command.split_whitespace().collect::<Vec<_>>()).await);
+        }
+    }
+    assert_eq!(replies[0], replies[1]);
 
-    // The refused proxies have moved no lock to the upstream.
+    assert_eq!(proxy.command(&["GET", "lock:a"]).await, Value::bulk("me"));
     assert_eq!(take(&proxy, "lock:b", "me").await, Value::ok());
-    assert_eq!(proxy.counter("adopted_upstream_commands").await, 0);
-
-    assert_eq!(proxy.command(&["DEL", "lock:a", "lock:b"]).await, Value::Integer(2));
-    assert_serves(lacking(&fleet)).await;
-}
-
-#[apply(simulated)]
-async fn an_earlier_configuration_is_refused_also_without_shadows() {
-    for has_shadows in [true, false] {
-        let fleet = Fleet::start(Kind::any(), 4).await;
-        let with = |patterns| lacking(&fleet).set("adopt", patterns).set("adopt_shadows", has_shadows);
-        let earlier = start(with("job:*").set("max_ttl_ms", 600_000)).await;
-        earlier.terminate();
-        ended(&earlier).await;
-
-        let proxy = start(with("job:*,lock:*")).await;
-        assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-        assert_refused(with("job:*"), "lock:a").await;
-    }
-}
-
-#[apply(simulated)]
-async fn a_switched_pattern_waits_for_a_proxy_that_lacks_it() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(lacking(&fleet).set("adopt_pending", "lock:*")).await;
-    assert_eq!(proxy.command(&["RLOCKS", "ADOPTION", "lock:*", "SWITCH"]).await, Value::ok());
-
-    let old = start(lacking(&fleet)).await;
-    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-    assert_eq!(release(&old, "lock:a", "me").await, Value::Integer(1));
-    assert_eq!(proxy.counter("adopt_differing_proxies").await, 1);
-}
-
-#[apply(simulated)]
-async fn a_switch_reports_a_known_proxy_that_lacks_its_pattern() {
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let pending = || lacking(&fleet).set("adopt_pending", "lock:*");
-    let first = start(pending()).await;
-    assert_eq!(first.command(&["RLOCKS", "ADOPTION", "lock:*", "SWITCH"]).await, Value::ok());
-
-    let old = start(lacking(&fleet)).await;
-    let later = start(pending()).await;
-    let line = later.wait_for_log("another proxy lacks a pattern").await;
-    assert!(line.contains("lock:*") && line.contains(&old.port().to_string()), "{line}");
-}
-
-#[apply(simulated)]
-async fn one_stranded_lock_is_found_among_many_others() {
-    const LOCKS: usize = 600;
-    let fleet = Fleet::start(Kind::any(), 4).await;
-    let proxy = start(adopting(&fleet)).await;
-    let mut client = proxy.connect().await;
-    for number in 0..LOCKS {
-        client.send(&["SET", &format!("lock:job:{number}"), "me", "NX", "EX", "50"]).await;
-        client.send(&["RLOCK", &format!("lock:native:{number}"), "50000"]).await;
-    }
-    assert!(client.read_replies(2 * LOCKS).await.iter().all(|reply| !reply.is_null() && !reply.is_error()));
-
-    assert_eq!(take(&proxy, "lock:sole", "me").await, Value::ok());
-    assert_refused(lacking(&fleet).set("adopt", "lock:job:*"), "lock:sole").await;
-}
-
-#[apply(simulated)]
-async fn the_only_proxy_needs_its_pattern_after_a_crash() {
-    let mut fleet = Fleet::start(Kind::any(), 4).await;
-    let prefixed = |options: ProxyOptions| options.set("key_prefix", "a*b:");
-    let proxy = start(prefixed(adopting(&fleet))).await;
-    proxy.command(&["EVAL", ENTER, "1", "lock:hash", "me", "50000"]).await;
-    crate::common::settled(&proxy).await;
-    proxy.kill();
-    proxy.wait_exit().await;
-    fleet[0].kill();
-    assert_refused(prefixed(lacking(&fleet)), "lock:hash").await;
-
-    // The remedy in the message.
-    let proxy = Proxy::start(PROXY, prefixed(lacking(&fleet).set("adopt_pending", "lock:*"))).await;
-    assert_eq!(proxy.command(&["DEL", "lock:hash"]).await, Value::Integer(1));
-    Proxy::start(PROXY, prefixed(lacking(&fleet))).await.wait_ready().await;
+    assert_eq!([proxy.counter("rlock_granted").await, other.counter("adopted_commands").await], [2, 0]);
 }
 
 #[tokio::test]
-async fn a_missing_pattern_is_found_on_a_cluster() {
+async fn a_pattern_is_followed_on_a_cluster() {
     let kind = Kind::any_with(Feature::ClusterBus);
     let (cluster, upstream) = tokio::join!(Cluster::start(kind, 3, 0), Fleet::start(kind, 1));
     let lacking = options(cluster.seeds()).set("upstream", upstream[0].address());
     let proxy = start(lacking.clone().set("adopt", "lock:*")).await;
     assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-    assert_refused(lacking, "lock:a").await;
-}
-
-#[apply(simulated)]
-async fn a_proxy_that_strands_no_holder_starts() {
-    let fleet = Fleet::start(Kind::any(), 5).await;
-    let proxy = start(adopting(&fleet)).await;
-    assert!(!proxy.command(&["RLOCK", "lock:native", "50000"]).await.is_null());
-    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-
-    assert_serves(lacking(&fleet).set("upstream", fleet[4].address())).await;
-    assert_serves(lacking(&fleet).set("adopt", "lock*")).await;
-    assert_serves(lacking(&fleet).set("adopt_pending", "lock:*")).await;
-    start(patient(&fleet.addresses()[..3])).await.wait_ready().await;
-
-    // Neither a lock of `RLOCK` nor one on the upstream needs the pattern.
-    assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
-    assert_eq!(proxy.command(&["SETNX", "lock:b", "me"]).await, Value::Integer(1));
-    assert_serves(lacking(&fleet)).await;
+    assert_eq!(release(&start(lacking).await, "lock:a", "me").await, Value::Integer(1));
 }
 
 #[apply(simulated)]
@@ -149,15 +138,4 @@ async fn a_proxy_relays_although_no_primary_answers() {
 
     let proxy = Proxy::start(PROXY, lacking(&fleet)).await;
     assert_eq!(proxy.command(&["SET", "data", "text"]).await, Value::ok());
-}
-
-#[apply(simulated)]
-async fn a_start_with_unchanged_patterns_scans_no_primary() {
-    for options in [lacking, adopting] {
-        let fleet = Fleet::start(Kind::any(), 4).await;
-        let proxy = start(options(&fleet)).await;
-        assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
-        assert_serves(options(&fleet)).await;
-        assert_eq!(fleet[0].calls("scan").await, 0);
-    }
 }

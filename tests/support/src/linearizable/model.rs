@@ -47,8 +47,10 @@ impl Outcome {
         match (&self.reply, reply) {
             (Some(expected), _) => expected == reply,
             // A transaction on two locks runs in parts, so the rejected part's error is the reply to each of its commands.
-            (None, Value::Array(replies)) => !replies.is_empty() && replies.iter().all(|it| it.is_error_with("ERR")),
-            (None, _) => reply.is_error_with("ERR"),
+            (None, Value::Array(replies)) => {
+                !replies.is_empty() && replies.iter().all(|it| it.is_error_with("REFUSED"))
+            }
+            (None, _) => reply.is_error_with("REFUSED"),
         }
     }
 }
@@ -77,7 +79,7 @@ pub(super) fn run(spec: &Spec, request: &Request, before: Option<Entry>) -> Outc
 /// Whether `reply` is an error that the proxy may return whatever the key contains. The proxy rejects a lone `SET`
 /// without an expiry that could only create the key, such as `SET k v NX`, without reading the key.
 pub(super) fn may_refuse_unseen(spec: &Spec, request: &Request, reply: &Value) -> bool {
-    reply.is_error_with("ERR")
+    reply.is_error_with("REFUSED")
         && request.commands.len() == 1
         && run(spec, request, None).reply.is_none()
         && run(spec, request, Some(Entry { value: 0, ttl_ms: Some(1) })).key.writes == Writes::Nothing

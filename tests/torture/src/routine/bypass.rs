@@ -11,12 +11,11 @@ use tokio::time::{sleep, timeout};
 
 use super::deployment::Deployment;
 use super::journal::{Entries, Journal};
-use super::periods::{Period, overlap};
-use super::plan::{BRIEF_TTL, Event};
+use super::periods::Period;
+use super::plan::BRIEF_TTL;
 use super::verdicts::{Harm, MAX_DELAY, Violation};
 use crate::line::Line;
 
-/// It has a pattern of its own, which a lock on the upstream marks.
 pub(super) const BYPASSED: &str = "bypassed:*";
 const LOCK: &str = "bypassed:all";
 
@@ -30,7 +29,7 @@ pub(super) struct Reliance {
 }
 
 pub(super) async fn start(deployment: &Deployment<'_>, clients: &mut JoinSet<()>) {
-    // Without primaries the others do not hear of it, and so go on locking there.
+    // Without primaries it does not hear of the pattern, and so relays every command.
     let options = ProxyOptions::default().set("upstream", deployment.upstream.address());
     let lacking = Proxy::start(&deployment.run.proxy, options).await;
 
@@ -77,17 +76,12 @@ async fn call(line: &mut Line, command: &[&str]) -> Option<Value> {
     reply
 }
 
-/// Returns the first overlap of two holders, unless the upstream has failed for one of them.
+/// Returns the first overlap of two holders.
 pub(super) fn judge(entries: &Entries) -> Option<Violation> {
-    let freezes = entries.events.iter().filter(|occurrence| occurrence.event == Event::UpstreamFreezes);
-    let uncovered: Vec<Period> = freezes.map(|it| it.during.start..it.during.end.saturating_add(BRIEF_TTL)).collect();
+    let mut reliances: Vec<&Reliance> = entries.reliances.iter().collect();
+    reliances.sort_by_key(|reliance| reliance.during.start);
 
-    let is_covered = |reliance: &&Reliance| !uncovered.iter().any(|period| overlap(period, &reliance.during));
-    let mut covered: Vec<&Reliance> = entries.reliances.iter().filter(is_covered).collect();
-    covered.sort_by_key(|reliance| reliance.during.start);
-
-    let (first, second) =
-        covered.iter().zip(covered.iter().skip(1)).find(|(one, next)| next.during.start < one.during.end)?;
+    let [first, second] = reliances.array_windows().find(|[one, next]| next.during.start < one.during.end)?;
     let evidence = format!("{LOCK} was held during {:.3?} and {:.3?}", first.during, second.during);
     Some(Violation { harm: Harm::TwoHolders, at: second.during.start, evidence })
 }

@@ -18,7 +18,7 @@ use crate::run::RunOptions;
 use crate::stepping::SteppingClock;
 
 /// The locks that begin on the upstream, until the operator moves them.
-pub(super) const MOVING: &str = "moving:*";
+const MOVING: &str = "moving:*";
 /// Only guards against a subcommand that hangs.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(90);
 const LOGGED_LINES: usize = 30;

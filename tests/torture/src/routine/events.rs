@@ -6,7 +6,7 @@ use support::resp::encode_command;
 use support::{Fault, Kind, Random, Relay, Server, ServerOptions, TIMEOUT};
 use tokio::time::sleep;
 
-use super::deployment::{Deployment, MOVING, Member};
+use super::deployment::{Deployment, Member};
 use super::journal::{Cause, Occurrence};
 #[cfg(target_os = "linux")]
 use super::packet_loss;
@@ -20,7 +20,7 @@ use crate::stepping::SteppingClock;
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time to copy a round's 2,000 locks, by which the guarantees extend `primaries --wait`.
 const REFILL_ROUND_TRIPS: u32 = 250;
-/// No client times out in this time, and a pending lock needs no excuse for its upstream.
+/// No client times out in this time, so a lock that waits for its upstream needs no excuse.
 const BRIEF_FREEZE: Duration = Duration::from_millis(1_700);
 
 impl Deployment<'_> {
@@ -186,16 +186,6 @@ impl Deployment<'_> {
         tokio::join!(biased; impair(routes.into_iter(), Fault::Stall, span), scenes, sleep(span + aftermath));
     }
 
-    /// A switch marks its pattern for `max_ttl_ms`.
-    fn note_mark(&self) {
-        let until = self.journal.now() + self.max_ttl;
-        for (name, lock) in &mut self.journal.entries().locks {
-            if name.starts_with(MOVING.trim_end_matches('*')) {
-                lock.marked_until = until;
-            }
-        }
-    }
-
     async fn freeze_upstream(&mut self, proxy: usize, span: Duration) {
         let scenes = scenes::waiting_releases(self, proxy, span, vec![words(&["GET", "data"])]).await;
         self.upstream.pause();
@@ -247,11 +237,8 @@ impl Deployment<'_> {
                 self.roll_out().await
             }
             Operator::Adopts => {
-                self.poll(via, &["adopt", "switch", MOVING, "--yes"]).await?;
                 self.has_moved = true;
-                self.note_mark();
-                self.roll_out().await?;
-                self.operate(via, &["adopt", "clear", MOVING, "--yes"]).await
+                self.roll_out().await
             }
         }
     }

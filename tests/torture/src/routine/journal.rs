@@ -68,8 +68,6 @@ pub(super) struct Lock {
     pub(super) calls: Vec<Call>,
     pub(super) requests: Vec<Request>,
     pub(super) holds: Vec<Hold>,
-    /// Until when its pattern may have locks on the upstream, if it has been moved from there.
-    pub(super) marked_until: Duration,
     /// When a holder crashed.
     pub(super) crashes: Vec<Duration>,
     /// The requests of programs that a proxy's failure has hit, each with that proxy.

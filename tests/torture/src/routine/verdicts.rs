@@ -14,13 +14,12 @@ use support::history::Answer;
 
 use super::journal::{Call, Cause, Entries, Hold, Lock, Reply, Step};
 use super::periods::{Period, length, overlap, union};
-use super::plan::{Event, SHORT_TTL};
+use super::plan::SHORT_TTL;
 
 /// By how much a failure may delay a reply.
 pub(super) const MAX_DELAY: Duration = Duration::from_secs(3);
 /// The round trips that a contended command takes without any failure.
 const USUAL_ROUND_TRIPS: u32 = 4;
-const NEEDS_UPSTREAM: &str = "UPSTREAMDOWN this pattern may have locks on the upstream";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Harm {
@@ -171,7 +170,7 @@ impl Judge<'_> {
         let is_judged = if is_across_cut {
             !call.reply.is_failure() && call.step != Step::Revive
         } else {
-            self.is_covered(&call.during) && !self.has_needed_upstream(call)
+            self.is_covered(&call.during)
         };
         if !is_judged {
             self.verdict.uncovered += 1;
@@ -208,15 +207,6 @@ impl Judge<'_> {
             Reply::Error(_) => self.is_isolated(call),
             Reply::Yes | Reply::No | Reply::GaveUp => false,
         }
-    }
-
-    /// Whether the call was refused for a frozen upstream, on which its pattern may still have had locks.
-    fn has_needed_upstream(&self, call: &Call) -> bool {
-        let is_refused = matches!(&call.reply, Reply::Error(text) if text.starts_with(NEEDS_UPSTREAM));
-        let mut freezes = self.entries.events.iter().filter(|occurrence| occurrence.event == Event::UpstreamFreezes);
-        is_refused
-            && call.during.start < self.lock.marked_until
-            && freezes.any(|freeze| overlap(&freeze.during, &call.during))
     }
 
     fn is_isolated(&self, call: &Call) -> bool {

@@ -154,7 +154,7 @@ fn pttl_lies_within_the_bounds_of_the_expiry() {
 
 #[test]
 fn documented_refusals_are_errors_without_effect() {
-    let refusal = || Value::error("ERR refused");
+    let refusal = || Value::error("REFUSED");
     let no_expiry = Command::Set { value: 2, condition: SetIf::Nx, expiry: Expiry::Never, get: false };
     rejects(&[op(0, 5, 6, no_expiry, Value::ok())]);
     accepts(&[taken(0, 2, 500), op(0, 5, 6, no_expiry, refusal())]);

@@ -1,6 +1,6 @@
 use support::contention::Request;
 
-use super::super::journal::{Grant, Occurrence, Outage};
+use super::super::journal::{Grant, Outage};
 use super::super::timing::Timing;
 use super::*;
 
@@ -80,22 +80,6 @@ fn an_abandoned_request_blocks_its_lock_for_one_ttl() {
     assert_eq!(harms(&null_at(10_000), Some(Cause::Crash)), []);
     assert_eq!(harms(&null_at(12_000), Some(Cause::Crash)), [Harm::FalseNull]);
     assert_eq!(harms(&null_at(10_000), Some(Cause::Drain)), [Harm::FalseNull]);
-}
-
-#[test]
-fn a_frozen_upstream_excuses_only_a_marked_patterns_refusal() {
-    let mut entries = entries(None);
-    let during = ms(1_000)..ms(2_700);
-    entries.events.push(Occurrence { event: Event::UpstreamFreezes, member: None, during, waited: Duration::ZERO });
-    let violations = |marked_until, at, error: &str| {
-        let lock = Lock { marked_until: ms(marked_until), ..Lock::default() };
-        judge(&entries, &lock.call(0, TAKE, [at, at + 1_000], Reply::Error(error.to_owned()))).violations.len()
-    };
-
-    assert_eq!(violations(9_000, 1_100, NEEDS_UPSTREAM), 0);
-    assert_eq!(violations(0, 1_100, NEEDS_UPSTREAM), 1);
-    assert_eq!(violations(9_000, 3_000, NEEDS_UPSTREAM), 1);
-    assert_eq!(violations(9_000, 1_100, "TRYAGAIN"), 1);
 }
 
 #[test]

@@ -1,13 +1,22 @@
 //! Inspects relayed requests, to cache their scripts and to find locks that could be adopted.
 
+use std::sync::Arc;
+
 use redlock_adopt::{Idiom, RelayedCall};
 use redlock_resp::Head;
 
 use super::Adoption;
+use super::interceptor::Interceptor;
+use crate::command::adopt::{Touch, touches};
 use crate::limits::LOCK_SCRIPT_BYTES;
-use crate::relay::client::{ConnectionView, Observe};
+use crate::relay::client::{ConnectionView, Intercept, Observe};
 
-impl Observe for Adoption {
+impl Observe for Arc<Adoption> {
+    #[inline]
+    fn interceptor(&self) -> Option<Box<dyn Intercept>> {
+        self.has_patterns().then(|| Box::new(Interceptor::new(Arc::clone(self))) as _)
+    }
+
     fn on_relayed(&self, head: &Head, request: &mut [u8], view: ConnectionView<'_>) {
         let idiom = self.scripts.inspect_relayed(request, head, LOCK_SCRIPT_BYTES);
         self.survey_relayed(idiom, head, request, view);
@@ -34,7 +43,20 @@ impl Adoption {
         }
     }
 
-    pub(super) fn relayed_call<'a>(&'a self, request: &'a [u8], view: ConnectionView<'_>) -> RelayedCall<'a> {
-        RelayedCall { request, database: view.database(), adopt: self.adopt.as_deref(), texts: &self.scripts }
+    /// Notes a relayed request if it names a pending key, so that `adopt list` reports what adoption would refuse. Returns whether
+    /// it does.
+    pub(super) fn survey_pending(&self, head: &Head, request: &[u8], view: ConnectionView<'_>) -> bool {
+        let is_noted = |key: &[u8]| {
+            let is_pending = self.patterns.own().is_pending(key);
+            if is_pending {
+                self.survey.note_lock(key, &self.relayed_call(request, view), 1);
+            }
+            is_pending
+        };
+        !self.patterns.own().pending_patterns().is_empty() && touches(request, head.words, is_noted) == Touch::Some
+    }
+
+    fn relayed_call<'a>(&'a self, request: &'a [u8], view: ConnectionView<'_>) -> RelayedCall<'a> {
+        RelayedCall { request, database: view.database(), adopt: Some(self.patterns.own()), texts: &self.scripts }
     }
 }
