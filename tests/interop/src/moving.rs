@@ -119,7 +119,7 @@ impl<'a> Operator<'a> {
         application.change_leader().await?;
         self.check_place(application).await?;
         let listed = adopt_list(&self.proxies[0]).await?;
-        (listed.contains("is safe if") && !listed.contains("NOT safe")).then_some(()).ok_or(listed)?;
+        (listed.contains("is safe only if") && !listed.contains("NOT safe")).then_some(()).ok_or(listed)?;
         self.restart(application, &format!("{adopting}adopt_shadows: false\n")).await?;
 
         // The next leader's lock begins without a shadow.

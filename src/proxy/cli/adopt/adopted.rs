@@ -29,7 +29,7 @@ pub(super) fn print_pattern(pattern: Fields<'_>) -> io::Result<()> {
             "  The upstream could not be scanned. It must be reachable, and your user needs INFO, SCAN and scripts.\n"
         }
         (Some(0), true) if !pattern.is_null("met") => {
-            "  `adopt_shadows: false` is NOT safe until the cause of that is gone: a program or a proxy that does not adopt the\n  \
+            "  `adopt_shadows: false` is safe only if the cause of that is gone: a program or a proxy that does not adopt the\n  \
              pattern, SETNX without an expiry, or a second database.\n"
         }
         (Some(0), true) => {
