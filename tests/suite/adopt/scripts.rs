@@ -233,7 +233,7 @@ async fn random_scripts_are_answered_alike_in_every_state() {
         let expected = outcome(&mut direct, &script, holder).await;
         let found = join_all(clients.iter_mut().map(|client| outcome(client, &script, holder))).await;
 
-        for (index, (state, found)) in states.into_iter().zip(found).enumerate() {
+        for (index, (state, found)) in in_order.into_iter().zip(found).enumerate() {
             let is_refused = found[0].is_error_with(error::REFUSED);
             let exact = |reply| if index == 3 { without_position(reply) } else { reply };
             // An adopted lock always expires.
