@@ -48,7 +48,7 @@ use self::one_key::{OneKey, is_hash_command, writes};
 pub use self::redisson::{Renewals, Watchdog};
 pub use self::scripts::{Form, FormError, Idiom, ScriptDigest, ScriptTexts};
 pub use self::shadow::{Guard, Purpose};
-pub use self::survey::{RelayedCall, Survey, Surveyed, Verdict};
+pub use self::survey::{RelayedCall, RelayedLocks, Surveyed, Verdict};
 use crate::limits::WAITER_RETRY_MS;
 
 /// Maximum number of bytes of a client's argument that an error or a log line shows.

@@ -43,7 +43,7 @@ const LIBRARIES: [(&str, &str); 7] = [
 
 /// The relayed locks, by suggested pattern.
 #[derive(Default)]
-pub struct Survey {
+pub struct RelayedLocks {
     patterns: Mutex<BTreeMap<Vec<u8>, Surveyed>>,
     is_incomplete: AtomicBool,
     lock_calls: Sampler,
@@ -109,7 +109,7 @@ pub struct RelayedCall<'a> {
     pub texts: &'a ScriptTexts,
 }
 
-impl Survey {
+impl RelayedLocks {
     /// Returns the patterns, and whether further ones did not fit.
     pub fn patterns(&self, texts: &ScriptTexts) -> (BTreeMap<Vec<u8>, Surveyed>, bool) {
         let mut patterns = self.patterns.lock().clone();

@@ -52,7 +52,7 @@ pub use self::lease::{Confirmed, Lease, LeaseRules, LeaseStep};
 pub use self::name::{FENCE_PREFIX, NameError, Owner, Packed, RESERVED_PREFIX, Resource, Token, fingerprint};
 pub use self::permit::{PERMIT_PREFIX, PermitChoice, Permits, PermitsSeen, PermitsVote, record_of};
 pub use self::precedence::{Intent, Permission, Precedence, Target};
-pub use self::race::{Found, Race, RaceStep, Rival, Survey};
+pub use self::race::{Found, Race, RaceStep, RaceView, Rival};
 pub use self::reading::Reading;
 pub use self::release::{ReleaseTally, ReleaseVerdict, ReleaseVote};
 pub use self::renewal_load::RenewalLoad;

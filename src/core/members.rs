@@ -105,7 +105,7 @@ pub use self::refill::{RefillKind, RefillOrder};
 pub use self::seal::{DiskReading, Persistence, Seal, SealState, SealStep};
 pub use self::server::{ServerId, process_of};
 use self::standing::Event;
-pub use self::tasks::{MarkerTask, Marks};
+pub use self::tasks::{MarkerTask, MemberKeys};
 pub use self::wait::{SetWait, WaitCause, Waiver};
 use crate::limits::{NAME_MOVE_TIME, SENTINEL_CONFIRMATION};
 use crate::lock::{Drift, Moment, NodeId, Quorum, SafetyBounds, Ttl};

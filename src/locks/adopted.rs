@@ -72,7 +72,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
-use redlock_core::adoption::Reach;
+use redlock_core::adoption::{Acceptance, Evaluation, OnGrant, Reach};
 use tokio::time::{sleep, timeout};
 
 use self::age::AgeQueries;
@@ -306,6 +306,27 @@ struct Taking {
     is_deferred: bool,
     /// Whether a [renewing take](renewing_take) has left the holder time for its release.
     has_yielded: bool,
+}
+
+fn evaluation_of(on_grant: &Result<Option<Evaluated>, Unserved>) -> Evaluation {
+    match on_grant {
+        Ok(None) => Evaluation::Postponed,
+        Err(Unserved::Needs(_)) => Evaluation::LacksReach,
+        Err(_) => Evaluation::Fails,
+        Ok(Some(evaluated)) => match evaluated.change {
+            KeyChange::Nothing | KeyChange::Take(..) | KeyChange::Touch => Evaluation::Unchanged,
+            KeyChange::Overwrite(_, None) => Evaluation::KeepsExpiry,
+            KeyChange::Renew(_) | KeyChange::Overwrite(..) | KeyChange::Release => Evaluation::Changes,
+        },
+    }
+}
+
+fn acceptance_of(state: &GrantState) -> Acceptance {
+    match state.latest().accepted() {
+        _ if state.is_chosen() => Acceptance::Chosen,
+        0 => Acceptance::Taking,
+        _ => Acceptance::Proposed,
+    }
 }
 
 impl Taking {
@@ -611,26 +632,35 @@ impl<'a> Execution<'a> {
             self.keep_later_expiry(state, &mut evaluated.change).await;
         }
 
-        let (proposal, evaluated) = match on_grant {
-            Ok(Some(evaluated)) => match self.proposal_for(&evaluated.change, state)? {
-                Some(_) if !self.is_meant_for(state.latest(), &evaluated.change).await => {
+        let is_same_on_free = || on_grant.iter().flatten().any(|evaluated| self.is_same_on_free(evaluated));
+        match OnGrant::decide(evaluation_of(&on_grant), acceptance_of(state), is_same_on_free) {
+            OnGrant::Answer => {
+                let evaluated = on_grant?;
+                if state.is_chosen() {
+                    self.note_refusal(state, read.with(|records| records.asked));
+                }
+                Ok(evaluated.and_then(unchanged))
+            }
+            OnGrant::Propose => {
+                let Some(evaluated) = on_grant? else { return Ok(None) };
+                let Some(proposal) = self.proposal_for(&evaluated.change, state)? else { return Ok(None) };
+                if !self.is_meant_for(state.latest(), &evaluated.change).await {
                     return self.precede(state.latest());
                 }
-                Some(proposal) => (proposal, Some(evaluated)),
-                None if state.is_chosen() => {
-                    self.note_refusal(state, read.with(|records| records.asked));
-                    return Ok(unchanged(evaluated));
-                }
-                // Such as a previous holder's renewal. Its ballot would compete with those of the new holder.
-                None if state.latest().accepted() == 0 && self.is_same_on_free(&evaluated) => {
-                    return Ok(unchanged(evaluated));
-                }
-                None => (Proposal::Confirm, None),
-            },
-            Err(error) if state.is_chosen() || matches!(error, Unserved::Needs(_)) => return Err(error),
-            Ok(None) | Err(_) => (Proposal::Confirm, None),
-        };
+                self.propose(proposal, Some(evaluated), state, read).await
+            }
+            OnGrant::Confirm => self.propose(Proposal::Confirm, None, state, read).await,
+        }
+    }
 
+    /// `evaluated` is `None` for a confirmation.
+    async fn propose(
+        &mut self,
+        proposal: Proposal,
+        evaluated: Option<Evaluated>,
+        state: &GrantState,
+        read: &SingleRound<Records>,
+    ) -> Tried {
         let start_by = if self.doubt.is_some() {
             None
         } else {

@@ -5,6 +5,7 @@
 //! | module | job |
 //! |---|---|
 //! | `patterns` | Learns from the listing on the primaries how each pattern is treated; the `peers` say when it has changed |
+//! | `serving` | Runs the commands that sessions pass on |
 //! | `interceptor` | Takes a client's requests on adopted keys from the relay, and groups them into transactions |
 //! | `run`, `bulk`, `watchdog` | Run a request, and build one server's reply from each lock's `outcome` |
 //! | `placing` | Finds where a lock lives with the `guard`, and updates its shadow. On the upstream, its code is `enclosed` |
@@ -68,12 +69,13 @@ mod probe;
 mod relayed;
 mod report;
 mod run;
+mod serving;
 mod warnings;
 mod watchdog;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use redlock_adopt::{Adopt, ScriptTexts, Survey};
+use redlock_adopt::{Adopt, RelayedLocks, ScriptTexts};
 use redlock_locks::adopted::AdoptedLocks;
 use redlock_locks::coordinator::Coordinator;
 use redlock_locks::primary::MaxTtl;
@@ -85,7 +87,6 @@ use tokio::time::sleep;
 use self::patterns::Patterns;
 use self::peers::Peers;
 use self::probe::UpstreamProbe;
-pub(crate) use self::run::{AdoptedReply, Outcome, run};
 use self::warnings::LogOnce;
 use crate::config::{Config, Limits};
 use crate::limits::SURVEY_PERIOD;
@@ -94,6 +95,7 @@ use crate::relay::Upstreams;
 /// A proxy without patterns has one too, since it surveys relayed locks, and follows the patterns of other proxies.
 #[derive(Clone)]
 pub(crate) struct Adoption {
+    this: Weak<Self>,
     patterns: Arc<Patterns>,
     /// Whether any patterns are configured, and have shadows.
     has_shadowed_patterns: bool,
@@ -104,7 +106,7 @@ pub(crate) struct Adoption {
     counters: Arc<Counters>,
     /// The Lua scripts that clients have sent, so that the text of an `EVALSHA` is known.
     scripts: Arc<ScriptTexts>,
-    survey: Arc<Survey>,
+    survey: Arc<RelayedLocks>,
     peers: Arc<Peers>,
     upstream: Arc<UpstreamProbe>,
     log_once: Arc<LogOnce>,
@@ -124,7 +126,8 @@ impl Adoption {
         let has_shadowed_patterns = own.has_shadows;
         let patterns = Patterns::new(&locks, own, max_ttl);
 
-        Arc::new(Self {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
             peers: Peers::new(coordinator, &scripts, &patterns),
             patterns,
             has_shadowed_patterns,
@@ -140,19 +143,8 @@ impl Adoption {
         })
     }
 
-    /// Returns a handle to the same state, for the clients that connect after a reload.
-    pub(crate) fn with_limits(&self, limits: Limits) -> Arc<Self> {
-        Arc::new(Self { limits, ..self.clone() })
-    }
-
     pub(crate) fn locks(&self) -> &Arc<AdoptedLocks> {
         &self.locks
-    }
-
-    /// Whether the proxy has or follows a pattern.
-    #[inline]
-    pub(crate) fn has_patterns(&self) -> bool {
-        self.patterns.has_any()
     }
 
     /// Returns the task that must run for as long as locks are served.

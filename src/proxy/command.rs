@@ -106,6 +106,16 @@ impl LockCommand {
         }
     }
 
+    /// Returns whether an interceptor has made it from a request for the upstream.
+    pub fn is_intercepted(&self) -> bool {
+        matches!(self, Self::Adopted(_))
+    }
+
+    /// Returns whether it fails in a proxy without primaries.
+    pub fn needs_primaries(&self) -> bool {
+        !matches!(self, Self::Adoption)
+    }
+
     /// Returns whether it only reads adopted locks.
     pub fn reads_adopted(&self) -> bool {
         matches!(self, Self::Adopted(command) if command.codes().iter().all(redlock_adopt::LockCode::is_read_only))

@@ -13,6 +13,7 @@ pub mod clients;
 pub mod command;
 pub mod config;
 pub mod drain;
+mod interception;
 pub mod limits;
 pub mod local;
 pub mod relay;

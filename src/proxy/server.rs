@@ -29,12 +29,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::machine::Machine;
+use crate::adoption::Adoption;
 use crate::config::{Address, Changes, Config, Effective, Listen, PrimaryAddress, Sources, Upstream, UpstreamSharing};
 use crate::drain::Drain;
 use crate::limits::{BIND_RETRY, BIND_TIMEOUT, RESERVED_DESCRIPTORS, RUN_REFILL_TIME, SPARE_CONNECTIONS};
 use crate::local::Snapshot;
 use crate::relay::{LACKS_PASSWORD, Upstreams};
-use crate::session::{ServerInfo, Service};
+use crate::session::{Backends, ServerInfo, Service};
 use crate::telemetry::Level;
 use crate::{admin, session};
 
@@ -114,9 +115,12 @@ impl Server {
         let coordinator = coordinator(config, &primaries, clock, entropy, &counters);
         let notices = NoticeListeners::start(config, &primaries, &coordinator);
         let view = snapshots(&primaries, &drain);
-        let service = Service::new(config, coordinator, counters, drain, server_info, primaries.max_ttl_limit(), view)
+        let upstreams = Upstreams::new(config, &counters).map(|it| Arc::new(it.beside(&coordinator)));
+        let adoption = Adoption::new(config, &coordinator, &counters, &primaries.max_ttl_limit(), upstreams.clone());
+        let backends = Backends { coordinator, upstreams, interception: Arc::clone(&adoption) as _ };
+        let service = Service::new(config, backends, counters, drain, server_info, primaries.max_ttl_limit(), view)
             .with_primaries(Arc::clone(&primaries));
-        Started { server: self, service, primaries, notices }
+        Started { server: self, service, adoption, primaries, notices }
     }
 }
 
@@ -124,6 +128,7 @@ impl Server {
 pub struct Started {
     server: Server,
     service: Arc<Service>,
+    adoption: Arc<Adoption>,
     primaries: Arc<Primaries>,
     notices: NoticeListeners,
 }
@@ -131,7 +136,7 @@ pub struct Started {
 impl Started {
     /// Returns the lock engine, for the simulation's oracles.
     pub fn engine(&self) -> (&Arc<Primaries>, &Arc<AdoptedLocks>, &Arc<Counters>) {
-        (&self.primaries, self.service.adoption.locks(), &self.service.counters)
+        (&self.primaries, self.adoption.locks(), &self.service.counters)
     }
 
     /// Serves until `shutdown` resolves, then drains for at most `shutdown_grace_ms`. Dropping the future stops the
@@ -141,11 +146,11 @@ impl Started {
     ///
     /// A [service](Server::as_service) stops early if its configuration turns out not to fit the set.
     pub async fn serve(self, shutdown: impl Future<Output = ()>) -> Result<(), OtherSlots> {
-        let Self { server, service, primaries, notices } = self;
+        let Self { server, service, adoption, primaries, notices } = self;
         let Server { config, listeners, admin, addresses, descriptor_limit, renewal, mut reloads } = server;
         let (clock, drain) = (service.clock, &service.drain);
 
-        let mut upkeep = start_upkeep(&service);
+        let mut upkeep = start_upkeep(&service, &adoption);
         let files = watch::Sender::new(config.watched_files());
         upkeep.spawn(clock.host(reload_loop(files.subscribe(), renewal)));
         let started = Arc::default();
@@ -158,9 +163,9 @@ impl Started {
             upstreams.set_own_addresses(&addresses);
             tasks.spawn(clock.host(Arc::clone(upstreams).run_health_checks(drain.clone())));
         }
-        let _adoption = tokio::select! {
+        let _adoption_tasks = tokio::select! {
             biased;
-            adoption = prepare(&service, &primaries, &notices, config.connect_timeout) => adoption,
+            tasks = prepare(&service, &adoption, &primaries, &notices, config.connect_timeout) => tasks,
             () = &mut shutdown => return Ok(()),
         };
         started.get_or_init(|| ());
@@ -195,7 +200,7 @@ impl Started {
         }
 
         drain.begin();
-        finish(&service, &primaries, tasks, config.shutdown_grace).await;
+        finish(&service, &adoption, &primaries, tasks, config.shutdown_grace).await;
         if !is_service {
             // Short jobs may be the only proxies of this set, and a second loss would leave it stuck.
             let _ = timeout(RUN_REFILL_TIME, primaries.refilled()).await;
@@ -253,7 +258,13 @@ fn check_max_ttl(config: &Config, primaries: &Primaries) {
 
 /// Waits up to `grace`, during shutdown, for the clients to disconnect and for the primaries to answer every pending
 /// lock release.
-async fn finish(service: &Service, primaries: &Primaries, mut tasks: JoinSet<()>, grace: Duration) {
+async fn finish(
+    service: &Service,
+    adoption: &Adoption,
+    primaries: &Primaries,
+    mut tasks: JoinSet<()>,
+    grace: Duration,
+) {
     service.coordinator.close_queues();
     tracing::info!(
         clients = service.clients.count(),
@@ -262,7 +273,7 @@ async fn finish(service: &Service, primaries: &Primaries, mut tasks: JoinSet<()>
     );
     let ended = timeout(grace, async {
         while tasks.join_next().await.is_some() {}
-        service.adoption.leave();
+        adoption.leave();
         primaries.drained().await;
     });
     if ended.await.is_err() {
@@ -322,12 +333,12 @@ fn snapshots(primaries: &Arc<Primaries>, drain: &Drain) -> impl Fn() -> Snapshot
 
 /// Starts the tasks that go on throughout the drain. Leases are renewed that long, so that clients have as much time as possible
 /// to reconnect through another proxy.
-fn start_upkeep(service: &Service) -> JoinSet<()> {
+fn start_upkeep(service: &Service, adoption: &Adoption) -> JoinSet<()> {
     let clock = service.clock;
     let mut tasks = JoinSet::new();
     tasks.spawn(clock.host(Arc::clone(&service.coordinator).run_renewals()));
     tasks.spawn(clock.host(Arc::clone(&service.coordinator).run_history()));
-    tasks.spawn(clock.host(service.adoption.watch_for_stalls()));
+    tasks.spawn(clock.host(adoption.watch_for_stalls()));
     tasks.spawn(clock.host(Arc::clone(&service.details).run()));
     tasks
 }
@@ -355,6 +366,7 @@ fn start_reports(
 /// it follows those of the others.
 async fn prepare(
     service: &Service,
+    adoption: &Adoption,
     primaries: &Arc<Primaries>,
     notices: &NoticeListeners,
     limit: Duration,
@@ -364,8 +376,8 @@ async fn prepare(
     if let Some(upstreams) = &service.upstreams {
         let clients = Arc::clone(&service.clients);
         tasks.spawn(service.clock.host(Arc::clone(upstreams).report_hangs(move || clients.wake_all())));
-        service.adoption.start(primaries, &mut tasks);
-        let _ = timeout(limit, service.adoption.prepare()).await;
+        adoption.start(primaries, &mut tasks);
+        let _ = timeout(limit, adoption.prepare()).await;
     }
     tasks
 }

@@ -19,6 +19,7 @@ mod refresh;
 mod reply_queue;
 mod in_order;
 mod operators;
+mod pace;
 mod protection;
 mod service;
 mod session_locks;
@@ -48,10 +49,12 @@ pub(crate) use self::accept::accept_loop;
 use self::closing::{Activity, Expiry, Idle};
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
 pub(crate) use self::operators::listing::{Overview, overview};
+use self::pace::Pace;
 use self::protection::Origin;
 pub(crate) use self::protection::admits_anonymous_viewer;
 use self::refresh::Refresh;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
+pub(crate) use self::service::Backends;
 pub use self::service::{ServerInfo, Service};
 use self::session_locks::{HeldLocks, SessionLocks};
 use self::users::{Reloaded, UserUpdates};
@@ -121,6 +124,7 @@ struct Session {
     awaited: Resources,
     presence: Arc<ClientPresence>,
     idle: Idle,
+    pace: Pace,
     timer: ClientTimer,
     /// The client's session locks.
     locks: SessionLocks,
@@ -145,7 +149,7 @@ impl Session {
         let local_address = socket.local_address().map_or_default(|address| address.to_string());
         let registration = service.clients.register_as(id, peer.to_string(), local_address, service.clock.now());
         let presence = Arc::new(ClientPresence::of(registration.handle()));
-        let arrivals = service.adoption.has_patterns().then(Box::default);
+        let arrivals = service.interception.is_active().then(Box::default);
         let relay = service.upstreams.clone().map(|upstreams| UpstreamRelay::new(upstreams, &service.limits));
         let (user_updates, users) = UserUpdates::subscribe(&service.users);
         Self {
@@ -158,6 +162,7 @@ impl Session {
             locks: SessionLocks::new(Arc::clone(&service.coordinator)),
             held: HeldLocks::default(),
             is_in_handshake: service.upstreams.is_none(),
+            pace: Pace::default(),
             postponed: None,
             timer: ClientTimer::default(),
             service,
@@ -196,8 +201,7 @@ impl Session {
             self.decide();
             // Start locks: a command sends its requests to the primaries when its future is first polled.
             while let Some(queued) = self.next_startable() {
-                let is_adopted = matches!(queued.command, LockCommand::Adopted(_));
-                let turn = if is_adopted { self.replies.turn(queued.reply) } else { None };
+                let turn = if queued.command.is_intercepted() { self.replies.turn(queued.reply) } else { None };
                 let link = self.link_for(&queued.command);
                 let Self { service, connection, presence, .. } = &*self;
                 let lock_session = self.locks.lock_session();
@@ -278,6 +282,7 @@ impl Session {
                 let now = self.service.clock.now();
                 self.client.note_read(count, now);
                 self.idle.touch();
+                self.pace.note_input(now);
                 self.presence.note_input(count, now);
                 self.locks.record_activity();
                 if self.waiting == 0 {
@@ -293,7 +298,7 @@ impl Session {
 
     /// Records whether input may be waiting in the socket, so that the time of its read is not that of its arrival.
     fn track_backpressure(&mut self) {
-        if !self.service.adoption.has_patterns() {
+        if !self.service.interception.is_active() {
             return;
         }
         let is_reading = self.wants_bytes();
@@ -481,11 +486,10 @@ impl Session {
         }
 
         match route {
-            Route::Lock(command @ LockCommand::Adoption) => self.enter(command, now),
-            Route::Lock(_) if !self.service.coordinator.has_primaries() => {
+            Route::Lock(command) if command.needs_primaries() && !self.service.coordinator.has_primaries() => {
                 self.reply(&CommandError::NoPrimaries.into());
             }
-            // A drain still grants adopted locks, because their libraries do not retry after an error.
+            // A drain still grants intercepted locks, because their libraries do not retry after an error.
             Route::Lock(LockCommand::Rlock(_) | LockCommand::Rmlock(_)) if self.service.drain.has_begun() => {
                 self.reply(&shutting_down());
             }
@@ -610,10 +614,9 @@ impl Session {
         }
     }
 
-    /// Returns the link to the upstream for a command that may concern an adopted lock.
+    /// Returns the link to the upstream for a command that the interception handles.
     fn link_for(&mut self, command: &LockCommand) -> Option<UpstreamLink> {
-        let needs_link = matches!(command, LockCommand::Adopted(_) | LockCommand::Adoption)
-            || self.service.adoption.must_look_upstream(command);
+        let needs_link = self.service.interception.handles(command);
         let relay = self.relay.as_mut();
         needs_link.then(|| relay.map_or_else(UpstreamLink::unconnected, |relay| relay.link(&self.connection)))
     }
@@ -638,10 +641,10 @@ impl Session {
 
     fn finish(&mut self, mut completed: CompletedCommand) {
         if let Some(relay) = &mut self.relay {
-            // A shadow must be gone before the lock's waiters are woken.
+            // A command's last requests must precede those that wake its lock's waiters.
             relay.send_linked(&self.connection);
-            if let Some(reply) = completed.adopted() {
-                relay.defer(reply.take_deferred(), &self.service.adoption, &self.connection);
+            if let Settled::Timed(LockReply::Intercepted(changed)) = &mut completed.settled {
+                relay.defer(changed.take_deferred(), &(Arc::clone(&self.service.interception) as _), &self.connection);
             }
         }
 
@@ -713,7 +716,7 @@ impl Session {
             limits: &service.limits,
             command_limits: &service.command_limits,
             counters: &service.counters,
-            observer: &service.adoption,
+            observer: &*service.interception,
             connection,
             has_replies: !replies.is_empty(),
             unwritten_bytes: replies.unwritten_bytes(),
@@ -836,7 +839,7 @@ impl Session {
         let Some(time) = closing::probe_time(&self.replies, now) else { return };
 
         if let Some(stale) = self.replies.take_stale(now) {
-            self.refresh.start(stale, Arc::clone(&self.service.adoption));
+            self.refresh.start(stale);
         } else if let Err(error) = closing::probe(&mut self.client, &mut self.replies, now, time).await {
             self.lose(&error);
         }
@@ -857,7 +860,7 @@ impl Session {
         while self.client.stage != ClientStage::Broken && self.replies.is_ready() {
             let now = self.service.clock.now();
             if let Some(stale) = self.replies.take_stale(now) {
-                self.refresh.start(stale, Arc::clone(&self.service.adoption));
+                self.refresh.start(stale);
                 break;
             }
             let length = self.replies.fill(now).len();
@@ -1152,12 +1155,14 @@ impl Session {
         self.held.any() && self.idle.allows_holding()
     }
 
-    /// Whether the client has nothing to finish.
+    /// Whether the client has nothing to finish, and is not about to send a request.
     fn is_drained(&self) -> bool {
         let relay = self.relay.as_deref();
         let is_in_handshake = relay.map_or(self.is_in_handshake, UpstreamRelay::is_in_handshake);
         let is_opening = is_in_handshake && self.idle.allows_handshake();
+        let is_expected = self.idle.allows_holding() && self.pace.expects_input(self.service.clock.now());
         !is_opening
+            && !is_expected
             && self.in_flight == 0
             && self.replies.is_empty()
             && self.client.is_between_requests()

@@ -74,7 +74,7 @@ pub struct Rival {
 
 /// The replies to one attempt or read, for each key of a request.
 #[derive(Debug, Clone)]
-pub struct Survey {
+pub struct RaceView {
     pub quorum: Quorum,
     pub keys: Vec<[Found; PRIMARIES]>,
     pub began: Moment,
@@ -118,59 +118,57 @@ struct KeyHistory {
 
 impl Race {
     /// Handles an attempt that was not granted. `order` has the members in an order on which all contenders agree.
-    pub fn handle_attempt(&mut self, survey: &mut Survey, order: &[NodeId], random: u64) -> RaceStep {
+    pub fn handle_attempt(&mut self, view: &mut RaceView, order: &[NodeId], random: u64) -> RaceStep {
         // Two favourites whose attempts wait for a silent member would overlap after any spread.
-        let is_stalemate = self.times_favourite > 0 && survey.may_have_timed_out();
-        let is_favourite = self.is_favourite(survey, order) && !is_stalemate;
-        if self.is_refused(survey) {
+        let is_stalemate = self.times_favourite > 0 && view.may_have_timed_out();
+        let is_favourite = self.is_favourite(view, order) && !is_stalemate;
+        if self.is_refused(view) {
             self.splits = 0;
             self.times_favourite = 0;
             return RaceStep::Refuse;
         }
         let up_to =
             |round_trips: u32| u32::try_from(random % (u64::from(round_trips) * u64::from(PARTS) + 1)).unwrap_or(0);
-        self.backoff = Some((survey.ended, HEAD_START + up_to(FIRST_SPREAD << self.splits.min(DOUBLINGS))));
+        self.backoff = Some((view.ended, HEAD_START + up_to(FIRST_SPREAD << self.splits.min(DOUBLINGS))));
         self.splits = self.splits.saturating_add(1);
         self.reads = 0;
         if !is_favourite {
-            return RaceStep::Read(survey.pace());
+            return RaceStep::Read(view.pace());
         }
         // Requests with different keys or members can both be favourites, and must not retry in lockstep. Their spread
         // grows to 1, 3 and 7 round trips.
-        let delay = survey.pace() * (FAVOURITES_DELAY + up_to(self.times_favourite)) / PARTS;
+        let delay = view.pace() * (FAVOURITES_DELAY + up_to(self.times_favourite)) / PARTS;
         self.times_favourite = (2 * self.times_favourite + 1).min(7);
         RaceStep::Attempt(if delay < TICK { Duration::ZERO } else { delay })
     }
 
-    pub fn handle_read(&mut self, survey: &mut Survey) -> RaceStep {
-        if survey.is_blocked_by(|_, _, _| false) {
+    pub fn handle_read(&mut self, view: &mut RaceView) -> RaceStep {
+        if view.is_blocked_by(|_, _, _| false) {
             // The attempt reports why there is no quorum.
             return RaceStep::Attempt(Duration::ZERO);
         }
-        if self.is_refused(survey) {
+        if self.is_refused(view) {
             return RaceStep::Refuse;
         }
-        let pause =
-            (survey.pace() * (1 << self.reads.min(6))).min(READ_PAUSE_MAX.max(survey.round_trip.min(survey.pace())));
+        let pause = (view.pace() * (1 << self.reads.min(6))).min(READ_PAUSE_MAX.max(view.round_trip.min(view.pace())));
         // Among short holds, a read is lucky to find the lock either held or free.
-        let pause = if self.holders > 1 { survey.pace() / 4 } else { pause };
+        let pause = if self.holders > 1 { view.pace() / 4 } else { pause };
         self.reads += 1;
-        let backoff = self.backoff_left(survey);
-        if backoff <= pause && !self.follows && !survey.is_blocked_by(|_, _, _| true) {
+        let backoff = self.backoff_left(view);
+        if backoff <= pause && !self.follows && !view.is_blocked_by(|_, _, _| true) {
             RaceStep::Attempt(backoff)
         } else {
             RaceStep::Read(pause)
         }
     }
 
-    /// Returns how long after `survey` a contender that is not the favourite may attempt again.
-    pub fn backoff_left(&self, survey: &Survey) -> Duration {
-        self.backoff
-            .map_or(Duration::ZERO, |(split, parts)| split.after(survey.pace() * parts / PARTS).since(survey.ended))
+    /// Returns how long after `view` a contender that is not the favourite may attempt again.
+    pub fn backoff_left(&self, view: &RaceView) -> Duration {
+        self.backoff.map_or(Duration::ZERO, |(split, parts)| split.after(view.pace() * parts / PARTS).since(view.ended))
     }
 
     /// Whether the attempt got the first member that is in play. A record that was seen before is no contender's.
-    fn is_favourite(&self, survey: &Survey, order: &[NodeId]) -> bool {
+    fn is_favourite(&self, view: &RaceView, order: &[NodeId]) -> bool {
         let is_old = |key: usize, node: NodeId, rival: Rival| {
             let before = self.keys.get(key).and_then(|history| history.rivals[node.index()]);
             rival.is_lasting || before.is_some_and(|(id, _)| id == rival.id)
@@ -182,31 +180,31 @@ impl Race {
                 Found::Rival(_) | Found::Missing | Found::Pending => None,
             })
         };
-        survey.keys.iter().enumerate().all(|key| got_first(key) == Some(true)) && !survey.is_blocked_by(is_old)
+        view.keys.iter().enumerate().all(|key| got_first(key) == Some(true)) && !view.is_blocked_by(is_old)
     }
 
-    /// Marks the lasting records in `survey`, and returns whether it shows a reason for null.
-    fn is_refused(&mut self, survey: &mut Survey) -> bool {
-        self.keys.resize_with(survey.keys.len(), KeyHistory::default);
-        let holders: Vec<Option<Rival>> = survey.holders().collect();
+    /// Marks the lasting records in `view`, and returns whether it shows a reason for null.
+    fn is_refused(&mut self, view: &mut RaceView) -> bool {
+        self.keys.resize_with(view.keys.len(), KeyHistory::default);
+        let holders: Vec<Option<Rival>> = view.holders().collect();
         let is_new = |rival: &Rival| self.keys.iter().all(|history| history.holder != Some(rival.id));
         if holders.iter().flatten().any(is_new) {
-            let since = *self.first_holder_at.get_or_insert(survey.ended);
-            let is_overdue = survey.ended.since(since) >= UNPROVEN_TIME;
+            let since = *self.first_holder_at.get_or_insert(view.ended);
+            let is_overdue = view.ended.since(since) >= UNPROVEN_TIME;
             self.holders = if is_overdue { UNPROVEN_HOLDERS } else { self.holders.saturating_add(1) };
             // That race probably had a winner. A grown backoff would leave every further one to newer requests.
             self.splits = 0;
             self.backoff = self.backoff.map(|(split, parts)| (split, parts.min(HEAD_START + FIRST_SPREAD * PARTS)));
         }
-        for ((history, found), holder) in self.keys.iter_mut().zip(&mut survey.keys).zip(&holders) {
+        for ((history, found), holder) in self.keys.iter_mut().zip(&mut view.keys).zip(&holders) {
             history.holder = holder.map(|holder| holder.id).or(history.holder);
             for (before, found) in history.rivals.iter_mut().zip(found) {
                 match found {
                     Found::Rival(rival) => {
                         before.take_if(|(id, _)| *id != rival.id);
-                        let (_, since) = *before.get_or_insert((rival.id, survey.ended));
+                        let (_, since) = *before.get_or_insert((rival.id, view.ended));
                         // Its attempt may wait that long for a silent member, if only on another key, and then withdraws.
-                        rival.is_lasting |= survey.began.since(since) >= PROMPT_REPLY + survey.round_trip;
+                        rival.is_lasting |= view.began.since(since) >= PROMPT_REPLY + view.round_trip;
                     }
                     Found::Vacant => *before = None,
                     Found::Compatible | Found::Missing | Found::Pending => {}
@@ -217,11 +215,11 @@ impl Race {
             |one: &Rival| holders.iter().flatten().filter(|other| other.id == one.id).count() >= one.keys;
         holders.iter().flatten().any(has_all_keys)
             || self.holders >= UNPROVEN_HOLDERS
-            || survey.is_blocked_by(|_, _, rival| rival.is_lasting) && !survey.is_blocked_by(|_, _, _| false)
+            || view.is_blocked_by(|_, _, rival| rival.is_lasting) && !view.is_blocked_by(|_, _, _| false)
     }
 }
 
-impl Survey {
+impl RaceView {
     /// Returns, for each key, the rival that has it on a quorum.
     pub fn holders(&self) -> impl Iterator<Item = Option<Rival>> {
         self.keys.iter().map(|found| {

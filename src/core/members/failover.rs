@@ -26,7 +26,7 @@ use bytes::Bytes;
 use super::incarnations::Checkpoint;
 use super::peer::KnownPrimary;
 use super::standing::Event;
-use super::{Incarnation, Incarnations, MarkerState, Marks, Members, Membership, QuarantineReason};
+use super::{Incarnation, Incarnations, MarkerState, MemberKeys, Members, Membership, QuarantineReason};
 use crate::limits::{ANNOUNCE_DELAY_MAX, FAILBACK_DOUBLINGS, FAILBACK_PAUSE};
 use crate::lock::{Moment, NodeId, NodeSet};
 
@@ -228,7 +228,7 @@ impl Membership {
     }
 
     /// Returns the write that brings a member's crash vector up to date, and when it is due.
-    pub(super) fn incarnations_write(&self, peer: &KnownPrimary, found: &Marks) -> Option<(Marks, Moment)> {
+    pub(super) fn incarnations_write(&self, peer: &KnownPrimary, found: &MemberKeys) -> Option<(MemberKeys, Moment)> {
         let members = self.newest().filter(|_| self.is_undisputed_member(peer) && peer.standing.loss().is_none())?;
         let (epoch, since) = peer.epoch?;
 
@@ -247,7 +247,7 @@ impl Membership {
             // lets a proxy that has just started read the other members' vectors first.
             due = since.after((2 * self.rules.node_timeout).min(ANNOUNCE_DELAY_MAX));
         }
-        Some((Marks { incarnations: Some(vector.encode(members)), ..found.clone() }, due))
+        Some((MemberKeys { incarnations: Some(vector.encode(members)), ..found.clone() }, due))
     }
 }
 

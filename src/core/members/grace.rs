@@ -35,7 +35,7 @@ use bytes::Bytes;
 
 use super::peer::KnownPrimary;
 use super::standing::{Event, Standing};
-use super::{Epoch, Marker, Marks, Membership, QuarantineReason, sources_needed};
+use super::{Epoch, Marker, MemberKeys, Membership, QuarantineReason, sources_needed};
 use crate::limits::GRACE_RENEWAL;
 use crate::lock::{Moment, NodeId};
 
@@ -116,7 +116,12 @@ impl Membership {
     }
 
     /// Returns the write that begins the primary's grace period, and when it is due.
-    pub(super) fn grace_write(&self, peer: &KnownPrimary, found: &Marks, now: Moment) -> Option<(Marks, Moment)> {
+    pub(super) fn grace_write(
+        &self,
+        peer: &KnownPrimary,
+        found: &MemberKeys,
+        now: Moment,
+    ) -> Option<(MemberKeys, Moment)> {
         let (Standing::Quarantined(quarantine) | Standing::Intact(quarantine)) = peer.standing else { return None };
 
         let is_needed = quarantine.wants_grace && self.has_lost_majority() && !self.is_restoring(now);
@@ -126,7 +131,7 @@ impl Membership {
 
         let due = now.after(self.lost_votes_end(peer)?.saturating_sub(peer.waited(now)));
         let marker = Marker { is_in_grace: true, ..peer.marker()?.clone() };
-        Some((Marks { marker: Some(marker.encode()), ..found.clone() }, due))
+        Some((MemberKeys { marker: Some(marker.encode()), ..found.clone() }, due))
     }
 
     /// Whether no other list of members can grant a lock.

@@ -17,8 +17,8 @@ use super::peer::KnownPrimary;
 use super::seal::Saves;
 use super::standing::{Event, Standing};
 use super::{
-    ClockReading, DiskReading, Distrust, Incarnation, Marker, MarkerState, Marks, Membership, Memory, NoVoteReason,
-    Observation, QuarantineReason, Seal, SealState, SealStep,
+    ClockReading, DiskReading, Distrust, Incarnation, Marker, MarkerState, MemberKeys, Membership, Memory,
+    NoVoteReason, Observation, QuarantineReason, Seal, SealState, SealStep,
 };
 use crate::limits::{CLOCK_GAIN, SEAL_LAPSE_MS};
 use crate::lock::{Drift, Moment, NodeId};
@@ -259,9 +259,9 @@ impl Membership {
 
     /// Returns the write that quarantines a member that has restarted with a valid seal. Its membership record counts as it
     /// did before, so this needs no witness.
-    pub(super) fn restart_write(&self, peer: &KnownPrimary, found: &Marks, forgot: &Marker) -> Option<Marks> {
+    pub(super) fn restart_write(&self, peer: &KnownPrimary, found: &MemberKeys, forgot: &Marker) -> Option<MemberKeys> {
         (peer.own_marker().is_none() && self.may_be_intact(peer))
-            .then(|| Marks { marker: Some(self.encode_marker(forgot.clone())), ..found.clone() })
+            .then(|| MemberKeys { marker: Some(self.encode_marker(forgot.clone())), ..found.clone() })
     }
 
     /// Returns why the primary is quarantined, with what is known about its disk.

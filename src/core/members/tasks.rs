@@ -13,7 +13,7 @@ use crate::lock::{Moment, NodeId};
 
 /// The raw marker, membership record and crash vector of a primary. `None` is an absent key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Marks {
+pub struct MemberKeys {
     pub marker: Option<Bytes>,
     pub members: Option<Bytes>,
     pub incarnations: Option<Bytes>,
@@ -29,8 +29,8 @@ pub enum MarkerTask {
     Probe,
     /// Compare-and-set, and read the keys back.
     Write {
-        found: Marks,
-        written: Marks,
+        found: MemberKeys,
+        written: MemberKeys,
     },
 }
 
@@ -54,7 +54,7 @@ impl Membership {
             return if must_probe { MarkerTask::Probe } else { MarkerTask::Nothing };
         }
 
-        let found = Marks {
+        let found = MemberKeys {
             marker: observation.value.clone(),
             members: record.value.clone(),
             incarnations: peer.vector.value.clone(),
@@ -75,7 +75,13 @@ impl Membership {
     }
 
     /// Returns the most urgent write, and when it is due. `forgot` is the marker for a new quarantine.
-    fn next_write(&self, peer: &KnownPrimary, found: &Marks, forgot: Marker, now: Moment) -> Option<(Marks, Moment)> {
+    fn next_write(
+        &self,
+        peer: &KnownPrimary,
+        found: &MemberKeys,
+        forgot: Marker,
+        now: Moment,
+    ) -> Option<(MemberKeys, Moment)> {
         if let Some(written) = self.restart_write(peer, found, &forgot) {
             return Some((written, now));
         }
@@ -88,14 +94,20 @@ impl Membership {
 
         let marking = self.marker_write(peer, forgot, now).map(|(marker, due)| {
             let members = self.newest().map(|members| members.encode_for(&peer.name)).or(found.members.clone());
-            (Marks { marker: Some(self.encode_marker(marker)), members, ..found.clone() }, due)
+            (MemberKeys { marker: Some(self.encode_marker(marker)), members, ..found.clone() }, due)
         });
         let writes = [marking, self.grace_write(peer, found, now), self.checkpoint_write(peer, found, now)];
         writes.into_iter().flatten().min_by_key(|(_, due)| *due)
     }
 
     /// Begins the `next` write if it is due, or else the renewal of a grace period, or else a probe.
-    fn schedule(&mut self, node: NodeId, found: Marks, next: Option<(Marks, Moment)>, now: Moment) -> MarkerTask {
+    fn schedule(
+        &mut self,
+        node: NodeId,
+        found: MemberKeys,
+        next: Option<(MemberKeys, Moment)>,
+        now: Moment,
+    ) -> MarkerTask {
         let clock = &self.peers[node.index()].clock;
         let clock_due = match clock.step {
             Some(since) => Some(self.classification_deadline(since)),
@@ -128,7 +140,13 @@ impl Membership {
     }
 
     /// Returns the write that carries out the primary's [`Duty`]. `forgot` is the marker for a new quarantine.
-    fn record_write(&self, peer: &KnownPrimary, found: &Marks, forgot: &Marker, now: Moment) -> Option<Marks> {
+    fn record_write(
+        &self,
+        peer: &KnownPrimary,
+        found: &MemberKeys,
+        forgot: &Marker,
+        now: Moment,
+    ) -> Option<MemberKeys> {
         let record = || Some(self.newest_or_configured().encode_for(&peer.name));
         let marker = match self.duty(peer, now) {
             // The record is current, but names another member as its owner.
@@ -142,11 +160,11 @@ impl Membership {
             // was in flight. So write only a marker first. The record follows from a proxy that can still vouch for it
             // after reading that marker.
             Duty::Quarantine if found.marker.is_none() && found.members.is_none() && !self.is_proposal() => {
-                return Some(Marks { marker: Some(self.encode_marker(forgot.clone())), ..found.clone() });
+                return Some(MemberKeys { marker: Some(self.encode_marker(forgot.clone())), ..found.clone() });
             }
             Duty::Quarantine => self.encode_marker(forgot.clone()),
         };
-        Some(Marks { marker: Some(marker), members: record(), ..found.clone() })
+        Some(MemberKeys { marker: Some(marker), members: record(), ..found.clone() })
     }
 
     /// Returns the marker that records a loss, ends a quarantine or changes `max_ttl`, and when it is due.

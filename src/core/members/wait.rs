@@ -15,7 +15,7 @@ use core::time::Duration;
 use super::incarnations::Checkpoint;
 use super::peer::KnownPrimary;
 use super::standing::Event;
-use super::{BEGIN_NOW, Epoch, FreshStart, Marks, Membership, NoFreshStart, NoVoteReason};
+use super::{BEGIN_NOW, Epoch, FreshStart, MemberKeys, Membership, NoFreshStart, NoVoteReason};
 use crate::limits::{CHECKPOINT_INTERVAL, WAIVER_TIMEOUT};
 use crate::lock::Moment;
 
@@ -193,7 +193,12 @@ impl Membership {
     ///
     /// Checkpoints are written only while every member is quarantined and has stored every loss. Until then a replaced
     /// server may still form a quorum, which restarts the quarantine, and the next proxy could not know of that.
-    pub(super) fn checkpoint_write(&self, peer: &KnownPrimary, found: &Marks, now: Moment) -> Option<(Marks, Moment)> {
+    pub(super) fn checkpoint_write(
+        &self,
+        peer: &KnownPrimary,
+        found: &MemberKeys,
+        now: Moment,
+    ) -> Option<(MemberKeys, Moment)> {
         let is_waiting = |peer: &KnownPrimary| peer.standing.quarantine().is_some() && self.knows_all_losses(peer);
         let members = self.newest().filter(|_| is_waiting(peer))?;
         if self.members().filter(|other| is_waiting(other)).count() < members.names().len() {
@@ -204,7 +209,7 @@ impl Membership {
         let stored = peer.own_checkpoint().map_or(Duration::ZERO, |(stored, _)| stored.waited);
         let due = now.after((stored + CHECKPOINT_INTERVAL).saturating_sub(checkpoint.waited));
         let incarnations = Some(checkpoint.append_to(&peer.vector.entries.encode(members)));
-        Some((Marks { incarnations, ..found.clone() }, due))
+        Some((MemberKeys { incarnations, ..found.clone() }, due))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::limits::GRACE_RENEWAL;
 use crate::lock::Resource;
 use crate::primary::WallClock;
 use crate::primary::discovery::slot;
-use crate::primary::members::{Marks, StepSpan, StoredStep};
+use crate::primary::members::{MemberKeys, StepSpan, StoredStep};
 use crate::primary::scripts::{KEYS_FROM_ARGUMENTS, MARK, REFUTE_STEP, STORE_STEP, Script, UNDECLARED_KEYS};
 use crate::protocol::{encode_request, write_bulk, write_header};
 
@@ -154,11 +154,17 @@ impl OwnKeys {
     }
 
     /// Encodes the compare-and-set from `found` to `written`.
-    pub(crate) fn encode_marking(&self, found: &Marks, written: &Marks, carries_seal: bool, out: &mut BytesMut) {
+    pub(crate) fn encode_marking(
+        &self,
+        found: &MemberKeys,
+        written: &MemberKeys,
+        carries_seal: bool,
+        out: &mut BytesMut,
+    ) {
         let change = Resource::of_change();
         let keys = [MARKER_KEY, MEMBERS_KEY, INCARNATIONS_KEY, change.as_bytes(), GRACE_KEY, SEAL_KEY];
         let is_in_grace =
-            |marks: &Marks| marks.marker.as_ref().map_or(marks.members.is_some(), |it| it.ends_with(b" grace"));
+            |marks: &MemberKeys| marks.marker.as_ref().map_or(marks.members.is_some(), |it| it.ends_with(b" grace"));
         let keys = &keys[..if carries_seal { 6 } else { 4 + usize::from(is_in_grace(found) || is_in_grace(written)) }];
         let values = [found, written].map(|it| [&it.marker, &it.members, &it.incarnations]);
         let values = values.map(|marks| marks.map(|value| value.as_deref().unwrap_or_default()));

@@ -27,7 +27,7 @@ const UNSEEN: &str = "UPSTREAMDOWN this name matches `adopt`, so with shadows it
 impl Adoption {
     /// Whether `command` takes a lock that may live on the upstream.
     #[inline]
-    pub(crate) fn must_look_upstream(&self, command: &LockCommand) -> bool {
+    pub(super) fn must_look_upstream(&self, command: &LockCommand) -> bool {
         match command {
             _ if !self.has_shadowed_patterns => false,
             // A permit has a key of its own.
@@ -44,7 +44,7 @@ impl Adoption {
     }
 
     /// Runs such a command. An error is the client's reply.
-    pub(crate) async fn acquire(
+    pub(super) async fn acquire_native(
         &self,
         mut request: AcquireRequest,
         link: &UpstreamLink,

@@ -2,11 +2,12 @@
 
 use std::fmt::Display;
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use redlock_adopt::{CountChange, DeferredWrite, KeyChange, LockCode};
 use redlock_core::adoption::Reach;
-use redlock_locks::adopted::{AdoptedLock, Served, Unserved};
+use redlock_locks::adopted::{AdoptedLock, AdoptedLocks, Served, Unserved};
 use redlock_locks::coordinator::NoQuorum;
 use redlock_resp::{Reply, ReplyScanner};
 
@@ -31,9 +32,9 @@ impl KeyOutcome {
     }
 
     /// Keeps the whole ttl of a lock that was taken or renewed, until its reply can be written.
-    pub(super) async fn keep_until(&mut self, turn: impl Future, adoption: &Adoption) {
+    pub(super) async fn keep_until(&mut self, turn: impl Future, locks: &Arc<AdoptedLocks>) {
         let Some(lock) = self.lock.take() else { return };
-        match adoption.locks.prolong_until(lock, turn).await {
+        match locks.prolong_until(lock, turn).await {
             Ok(lock) => self.lock = lock,
             Err(reason) => self.replies = Err(failure(reason, self.is_repeatable)),
         }

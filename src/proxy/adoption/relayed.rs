@@ -1,7 +1,5 @@
 //! Inspects relayed requests, to cache their scripts and to find locks that could be adopted.
 
-use std::sync::Arc;
-
 use redlock_adopt::{Idiom, RelayedCall};
 use redlock_resp::Head;
 
@@ -11,10 +9,10 @@ use crate::command::adopt::{Touch, touches};
 use crate::limits::LOCK_SCRIPT_BYTES;
 use crate::relay::client::{ConnectionView, Intercept, Observe};
 
-impl Observe for Arc<Adoption> {
-    #[inline]
+impl Observe for Adoption {
     fn interceptor(&self) -> Option<Box<dyn Intercept>> {
-        self.has_patterns().then(|| Box::new(Interceptor::new(Arc::clone(self))) as _)
+        let adoption = self.patterns.has_any().then(|| self.this.upgrade())??;
+        Some(Box::new(Interceptor::new(adoption)))
     }
 
     fn on_relayed(&self, head: &Head, request: &mut [u8], view: ConnectionView<'_>) {

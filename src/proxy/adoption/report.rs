@@ -27,7 +27,7 @@ use crate::relay::client::UpstreamLink;
 
 impl Adoption {
     /// Lists the relayed locks that `user` may inspect, and the adopted ones that live on the upstream.
-    pub(crate) async fn report(&self, user: Option<&User>, link: Option<&UpstreamLink>) -> Reply {
+    pub(super) async fn report(&self, user: Option<&User>, link: &UpstreamLink) -> Reply {
         let may_inspect = |key: &[u8]| user.is_none_or(|user| user.rights.inspect.matches(key));
         let (mut relayed, is_incomplete) = self.survey.patterns(&self.scripts);
         relayed.retain(|_, found| may_inspect(&found.example));
@@ -35,7 +35,7 @@ impl Adoption {
         self.patterns.store_met().await;
         let known = self.patterns.known();
         let adopted = known.patterns.iter().filter(|pattern| pattern.setting() == Setting::Adopted);
-        let adopted = adopted.filter_map(|pattern| Some(self.report_pattern(pattern, link?, &may_inspect)));
+        let adopted = adopted.map(|pattern| self.report_pattern(pattern, link, &may_inspect));
 
         map([
             ("relayed", Reply::Array(relayed.iter().map(|(pattern, found)| entry(pattern, found)).collect())),

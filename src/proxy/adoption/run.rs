@@ -1,71 +1,65 @@
 //! Runs lock code on adopted keys, and builds the reply that a single server would send.
 
+use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use redlock_adopt::{DeferredWrite, KeyChange};
 use redlock_core::lock::Moment;
-use redlock_locks::adopted::AdoptedLock;
-use redlock_locks::coordinator::{ClientPresence, Grant};
+use redlock_locks::adopted::{AdoptedLock, AdoptedLocks};
+use redlock_locks::coordinator::Grant;
 use redlock_resp::Reply;
-use tokio::sync::oneshot;
 
 use super::outcome::{KeyOutcome, add, failure};
 use super::placing::Run;
 use super::{Adoption, bulk, watchdog};
 use crate::command::adopt::{Adopted, ExecElement};
-use crate::relay::client::UpstreamLink;
-
-/// The result of a request.
-pub(crate) enum Outcome {
-    Reply(Reply),
-    /// It has changed a lock, so its reply depends on when it is written.
-    Changed(Box<AdoptedReply>),
-}
+use crate::interception::{Caller, Changed, Effect, Outcome};
 
 /// The outcome of a command or transaction on adopted locks.
-#[derive(Debug)]
-pub(crate) struct AdoptedReply {
+struct AdoptedReply {
     /// The outcome of the request for each of the locks that it names: the replies, and the change made to that lock.
     outcomes: Vec<KeyOutcome>,
     shape: ReplyShape,
+    locks: Arc<AdoptedLocks>,
+}
+
+impl fmt::Debug for AdoptedReply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(&self.outcomes).finish()
+    }
 }
 
 /// How the reply to a request on one or more locks is assembled from the per-lock replies: as the reply to a single
 /// command, or as the array that `EXEC` returns.
-#[derive(Debug)]
 enum ReplyShape {
     Command(ExecElement),
     Exec(Vec<ExecElement>),
 }
 
-impl AdoptedReply {
-    /// Returns the reply to send at `now`. Returns `None` if that is too late: a lock that the request acquired or
-    /// extended no longer has the full ttl left that the client asked for.
-    pub(crate) fn reply(&self, now: Moment) -> Option<Reply> {
-        self.is_whole(now).then(|| self.written())
-    }
-
-    pub(crate) fn is_whole(&self, now: Moment) -> bool {
+impl Changed for AdoptedReply {
+    fn is_whole(&self, now: Moment) -> bool {
         self.outcomes.iter().flat_map(|outcome| &outcome.lock).all(|lock| lock.is_whole(now))
     }
 
-    /// Builds the reply for a request whose locks no longer have the requested ttl left by the time that the reply can
-    /// be written. Gives up the locks that were acquired or extended, and returns errors for them. A
-    /// transaction's other results are still returned.
-    pub(crate) fn too_late(mut self) -> Reply {
+    fn prolong(&mut self) -> BoxFuture<'_, ()> {
+        let prolonging = self.outcomes.iter_mut().map(|outcome| outcome.keep_until(ready(()), &self.locks));
+        Box::pin(join_all(prolonging).map(drop))
+    }
+
+    /// A transaction's other results are still returned.
+    fn too_late(mut self: Box<Self>) -> Reply {
         for outcome in &mut self.outcomes {
             if let Some(lock) = outcome.lock.take() {
                 outcome.replies = Err(failure(lock.too_late(), outcome.is_repeatable));
             }
         }
-        self.written()
+        self.reply()
     }
 
-    fn written(&self) -> Reply {
+    fn reply(&self) -> Reply {
         let mut replies: Vec<_> =
             self.outcomes.iter().map(|outcome| outcome.replies.as_deref().map(<[Reply]>::iter)).collect();
         let mut next = |lock: usize| match replies.get_mut(lock) {
@@ -94,35 +88,32 @@ impl AdoptedReply {
         }
     }
 
-    /// Returns the change that the request made to each lock, with the requested ttl if the lock was acquired or
-    /// extended.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = (&KeyChange, Option<Duration>)> {
-        self.outcomes.iter().map(|outcome| (&outcome.change, outcome.lock.as_ref().map(AdoptedLock::asked)))
+    fn effects(&self) -> Vec<Effect> {
+        let effect = |outcome: &KeyOutcome| {
+            let ttl = outcome.lock.as_ref().map(AdoptedLock::asked);
+            match outcome.change {
+                KeyChange::Take(..) => Some(Effect::Took(ttl)),
+                KeyChange::Renew(_) | KeyChange::Overwrite(..) => Some(Effect::Extended(ttl)),
+                KeyChange::Release => Some(Effect::Released),
+                KeyChange::Nothing | KeyChange::Touch => None,
+            }
+        };
+        self.outcomes.iter().filter_map(effect).collect()
     }
 
-    /// Gives the locks their whole ttl again.
-    pub(crate) async fn prolong(&mut self, adoption: &Adoption) {
-        join_all(self.outcomes.iter_mut().map(|outcome| outcome.keep_until(ready(()), adoption))).await;
-    }
-
-    pub(crate) fn take_deferred(&mut self) -> Vec<DeferredWrite> {
+    fn take_deferred(&mut self) -> Vec<DeferredWrite> {
         self.outcomes.iter_mut().flat_map(|outcome| outcome.deferred.drain(..)).collect()
     }
 
-    pub(crate) fn into_grants(self) -> Vec<Grant> {
+    fn into_grants(self: Box<Self>) -> Vec<Grant> {
         self.outcomes.into_iter().filter_map(|outcome| outcome.lock).map(AdoptedLock::into_grant).collect()
     }
 }
 
 /// Runs a command or transaction on adopted locks against the primaries, and returns its outcome. Its locks are
 /// processed concurrently, and kept for their whole ttl until the reply's `turn`.
-pub(crate) async fn run(
-    command: Adopted,
-    adoption: Arc<Adoption>,
-    presence: Arc<ClientPresence>,
-    turn: Option<oneshot::Receiver<()>>,
-    link: UpstreamLink,
-) -> Outcome {
+pub(super) async fn run(command: Adopted, adoption: Arc<Adoption>, caller: Caller) -> Outcome {
+    let Caller { presence, link, turn, .. } = caller;
     let (shape, codes) = match command {
         Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
         Adopted::Bulk(keys) => return Outcome::Reply(Box::pin(bulk::run(keys, &link, &adoption, &presence)).await),
@@ -135,12 +126,16 @@ pub(crate) async fn run(
     let mut outcomes = join_all(codes.iter().map(|code| Run::new(code, &link, &adoption, &presence).serve())).await;
     if turn.is_some() || outcomes.len() > 1 {
         let turn = OptionFuture::from(turn).shared();
-        join_all(outcomes.iter_mut().map(|outcome| outcome.keep_until(turn.clone(), &adoption))).await;
+        join_all(outcomes.iter_mut().map(|outcome| outcome.keep_until(turn.clone(), &adoption.locks))).await;
     }
 
-    let reply = AdoptedReply { outcomes, shape };
-    if reply.outcomes.iter().all(|outcome| outcome.change == KeyChange::Nothing && outcome.deferred.is_empty()) {
-        return Outcome::Reply(reply.written());
+    let is_alone = matches!(shape, ReplyShape::Command(_));
+    let reply = AdoptedReply { outcomes, shape, locks: Arc::clone(&adoption.locks) };
+    if reply.outcomes.iter().any(|outcome| outcome.change != KeyChange::Nothing || !outcome.deferred.is_empty()) {
+        Outcome::Changed(Box::new(reply))
+    } else if is_alone && codes.iter().any(|code| code.takes_free_lock(Some(0))) {
+        Outcome::NotTaken(reply.reply())
+    } else {
+        Outcome::Reply(reply.reply())
     }
-    Outcome::Changed(Box::new(reply))
 }

@@ -37,7 +37,7 @@ const PROBE_VALIDITY_FRACTION: u32 = 10;
 
 /// Returns how long to probe a client that has sent EOF, if the next write would grant it a lock.
 pub(super) fn probe_time(replies: &ReplyQueue<LockReply>, now: Moment) -> Option<Duration> {
-    let grants = replies.ready().filter(|reply| matches!(reply, LockReply::Granted { .. } | LockReply::Adopted(_)));
+    let grants = replies.ready().filter(|reply| matches!(reply, LockReply::Granted { .. } | LockReply::Intercepted(_)));
     let validity = grants.filter_map(|reply| reply.validity(now)).min()?;
     Some(PROBE_TIMEOUT.min(validity / PROBE_VALIDITY_FRACTION))
 }
@@ -99,8 +99,8 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
 /// even if replies are pending. The connection's idle timer is not reset on every request: when it fires, the session
 /// checks the time of the last activity and sleeps for the remainder.
 ///
-/// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET`. So is a blocked
-/// one. A client with a
+/// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET` unless its
+/// [pace](super::pace) announces another request. So is a blocked one. A client with a
 /// session lock or a transaction is closed when it is idle, or near the end of the drain. So no client is cut off in the
 /// middle of a reply.
 ///

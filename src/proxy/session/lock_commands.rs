@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use redlock_adopt::KeyChange;
 use redlock_core::lock::{Moment, Resource, Ttl, Validity, record_of};
 use redlock_locks::coordinator::{
     AcquireRequest, Acquired, ClientPresence, Coordinator, Extended, ExtendedSeveral, Extension, Grant, LockSession,
@@ -25,10 +24,9 @@ use super::operators::{apply_primaries, break_lock, listing};
 use super::reply_queue::{ReplyId, Settled, Timed, Turn};
 use super::session_locks::{LockOp, LockSlots};
 use super::{Service, operators};
-use crate::adoption::{self, AdoptedReply, Adoption, Outcome};
-use crate::command::adopt::Adopted;
 use crate::command::{LockCommand, Options, Rbreak, Resources, Rextend, Rlock, Rmextend, Rmlock, Rmunlock, Runlock};
 use crate::config::User;
+use crate::interception::{Caller, Changed, Effect, Interception, Outcome};
 use crate::local::Connection;
 use crate::relay::client::UpstreamLink;
 
@@ -61,12 +59,6 @@ pub(super) struct CompletedCommand {
     pub(super) settled: Settled<LockReply>,
 }
 
-impl CompletedCommand {
-    pub(super) fn adopted(&mut self) -> Option<&mut AdoptedReply> {
-        if let Settled::Timed(LockReply::Adopted(reply)) = &mut self.settled { Some(reply) } else { None }
-    }
-}
-
 /// What is needed to record a lock command's duration: a function that selects its histogram, and the time at which its
 /// request was read.
 type Timer = (fn(&Durations) -> &Histogram, Moment);
@@ -96,14 +88,10 @@ fn timer_of(op: LockOp, read_at: Option<Moment>) -> Option<Timer> {
 /// remains valid, so it is built only when it is written.
 #[derive(Debug)]
 pub(super) enum LockReply {
-    Granted {
-        grant: Grant,
-        read_at: Option<Moment>,
-    },
+    Granted { grant: Grant, read_at: Option<Moment> },
     Extended(Extension),
     ExtendedSeveral(Vec<Extension>),
-    /// The outcome of a request on adopted locks. Boxed, since it is larger than the more common variants.
-    Adopted(Box<AdoptedReply>),
+    Intercepted(Box<dyn Changed>),
 }
 
 impl Timed for LockReply {
@@ -119,17 +107,17 @@ impl Timed for LockReply {
             Self::ExtendedSeveral(extensions) => {
                 smallest(extensions.iter().map(|extension| extension.validity(now))).map(Rextend::extended)
             }
-            Self::Adopted(adopted) => adopted.reply(now),
+            Self::Intercepted(changed) => changed.is_whole(now).then(|| changed.reply()),
         }
     }
 
     fn is_stale(&self, now: Moment) -> bool {
-        matches!(self, Self::Adopted(adopted) if !adopted.is_whole(now))
+        matches!(self, Self::Intercepted(changed) if !changed.is_whole(now))
     }
 
     fn too_late(self) -> Reply {
         no_quorum_reply(match self {
-            Self::Adopted(adopted) => return adopted.too_late(),
+            Self::Intercepted(changed) => return changed.too_late(),
             Self::Granted { grant, .. } => grant.too_late(),
             Self::Extended(extension) => extension.too_late(),
             // The reason given for the first extension applies to all of them.
@@ -143,13 +131,13 @@ impl Timed for LockReply {
 
 impl LockReply {
     /// Returns how long after `now` the lock that this reply grants or extends remains valid, or `None` if it does not.
-    /// For adopted locks, returns the longest requested ttl.
+    /// For an intercepted command, returns the longest requested ttl.
     pub(super) fn validity(&self, now: Moment) -> Option<Duration> {
         let validity = match self {
             Self::Granted { grant, .. } => grant.validity(now),
             Self::Extended(extension) => extension.validity(now),
             Self::ExtendedSeveral(extensions) => extensions.first()?.validity(now),
-            Self::Adopted(adopted) => return adopted.changes().filter_map(|(_, held)| held).max(),
+            Self::Intercepted(changed) => return changed.effects().into_iter().filter_map(Effect::ttl).max(),
         };
         validity.map(|validity| Duration::from_millis(validity.as_millis()))
     }
@@ -159,7 +147,7 @@ impl LockReply {
         let (one, several) = match self {
             Self::Granted { grant, .. } => (Some(grant), Vec::new()),
             Self::Extended(_) | Self::ExtendedSeveral(_) => (None, Vec::new()),
-            Self::Adopted(adopted) => (None, adopted.into_grants()),
+            Self::Intercepted(changed) => (None, changed.into_grants()),
         };
         one.into_iter().chain(several)
     }
@@ -244,12 +232,18 @@ impl QueuedCommand {
                         None,
                     )),
                     LockCommand::Rextend(command) => Box::pin(extend(command, coordinator, presence, lock_session)),
-                    LockCommand::Adopted(command) if let Some(link) = link => {
-                        Box::pin(run_adopted(*command, read_at, Arc::clone(service), presence, turn, link))
-                    }
                     command => {
                         let user = connection.user().filter(|_| connection.has_users()).cloned();
-                        Box::pin(run(command, read_at, Arc::clone(service), user, presence, lock_session, link))
+                        let service = Arc::clone(service);
+                        match link {
+                            Some(link) if op != LockOp::Acquire => Box::pin(run_intercepted(
+                                command,
+                                read_at,
+                                service,
+                                Caller { presence, link, user, turn },
+                            )),
+                            link => Box::pin(run(command, read_at, service, user, presence, lock_session, link)),
+                        }
                     }
                 };
                 Either::Right(run)
@@ -271,14 +265,14 @@ fn acquire_unbound(
     coordinator.acquire(request, presence).map(move |ended| acquired(ended, granted))
 }
 
-/// Runs an RLOCK or RMLOCK with any options. `adopted` is set if the upstream may have one of its locks.
+/// Runs an RLOCK or RMLOCK with any options. `via` is set if the interception handles it.
 async fn acquire(
     (resources, ttl, options): (Resources, Ttl, Options),
     read_at: Option<Moment>,
     coordinator: Arc<Coordinator>,
     presence: Arc<ClientPresence>,
     lock_session: Option<Arc<LockSession>>,
-    adopted: Option<(&Adoption, &UpstreamLink)>,
+    via: Option<(&dyn Interception, &UpstreamLink)>,
 ) -> Settled<LockReply> {
     // Reserve only now, when the command starts: an earlier release in the pipeline may have freed a slot.
     let slots = match LockSlots::reserve(&coordinator, lock_session.as_ref(), options.session, resources.len()) {
@@ -287,9 +281,9 @@ async fn acquire(
     };
 
     let request = AcquireRequest::new(resources, ttl, options);
-    let ended = match adopted {
+    let ended = match via {
         None => coordinator.acquire(request, presence).await,
-        Some((adoption, link)) => match Box::pin(adoption.acquire(request, link, &presence)).await {
+        Some((interception, link)) => match interception.acquire(request, link, &presence).await {
             Ok(ended) => ended,
             Err(reply) => return Settled::Reply(reply),
         },
@@ -361,17 +355,17 @@ async fn run(
 ) -> Settled<LockReply> {
     let coordinator = Arc::clone(&service.coordinator);
     let user = user.as_deref();
-    let adopted = link.as_ref().map(|link| (&*service.adoption, link));
+    let via = link.as_ref().map(|link| (&*service.interception, link));
     match command {
         LockCommand::Rlock(Rlock { resource, ttl, options }) => {
             let request = (Resources::One(resource), ttl, options);
-            acquire(request, read_at, coordinator, presence, lock_session, adopted).await
+            acquire(request, read_at, coordinator, presence, lock_session, via).await
         }
         LockCommand::Runlock(command) => release(command, coordinator, lock_session).await,
         LockCommand::Rextend(command) => extend(command, coordinator, presence, lock_session).await,
         LockCommand::Rmlock(Rmlock { resources, ttl, options }) => {
             let request = (Resources::Several(resources), ttl, options);
-            acquire(request, read_at, coordinator, presence, lock_session, adopted).await
+            acquire(request, read_at, coordinator, presence, lock_session, via).await
         }
         LockCommand::Rmunlock(Rmunlock { resources, token }) => {
             Settled::Reply(match coordinator.release_several(lock_session, resources, token).await {
@@ -389,51 +383,45 @@ async fn run(
         }
         LockCommand::Rinspect(command) => Settled::Reply(operators::inspect(command, &service, &presence).await),
         LockCommand::Rlocks(command) => Settled::Reply(listing::list(command, user, &service, &presence).await),
-        LockCommand::Adoption => Settled::Reply(service.adoption.report(user, link.as_ref()).await),
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),
         LockCommand::Rbreak(command) => Settled::Reply(break_lock(command, user, coordinator, &presence).await),
         LockCommand::CheckPrimaries => Settled::Reply(operators::check_primaries(&service).await),
         LockCommand::ApplyPrimaries(command) => {
             Settled::Reply(apply_primaries(&command, user, &service, &presence).await)
         }
-        // The session answers RPRIMARIES from local state, and `execute` runs the other.
-        LockCommand::Rprimaries | LockCommand::Adopted(_) => Settled::Reply(Reply::NullArray),
+        // The session answers RPRIMARIES from local state, and the interception handles the rest.
+        _ => Settled::Reply(Reply::NullArray),
     }
 }
 
-/// Runs a request on adopted locks, and records its duration. Whether a script acquires, extends or releases is known
+/// Runs a command that the interception handles, and records its duration. Whether a script acquires, extends or releases is known
 /// only once it has run.
-async fn run_adopted(
-    command: Adopted,
+async fn run_intercepted(
+    command: LockCommand,
     read_at: Option<Moment>,
     service: Arc<Service>,
-    presence: Arc<ClientPresence>,
-    turn: Option<Turn>,
-    link: UpstreamLink,
+    caller: Caller,
 ) -> Settled<LockReply> {
-    // A copy costs less than the evaluation that `takes` needs.
-    let alone = matches!(command, Adopted::Alone(_)).then(|| command.clone());
-    let settled = match adoption::run(command, Arc::clone(&service.adoption), presence, turn, link).await {
-        Outcome::Reply(reply) => Settled::Reply(reply),
-        Outcome::Changed(reply) => Settled::Timed(LockReply::Adopted(reply)),
+    let outcome = Arc::clone(&service.interception).run(command, caller).await;
+    let (op, settled) = match outcome {
+        Outcome::Reply(reply) => (LockOp::Nothing, Settled::Reply(reply)),
+        // It is timed too, like an RLOCK.
+        Outcome::NotTaken(reply) => (LockOp::Acquire, Settled::Reply(reply)),
+        Outcome::Changed(changed) => {
+            let op = match changed.effects().first() {
+                Some(Effect::Took(_)) => LockOp::Acquire,
+                Some(Effect::Extended(_)) => LockOp::Extend,
+                Some(Effect::Released) => LockOp::Release,
+                None => LockOp::Nothing,
+            };
+            (op, Settled::Timed(LockReply::Intercepted(changed)))
+        }
     };
 
-    let op_of = |(change, _): (&KeyChange, _)| match change {
-        KeyChange::Take(..) => Some(LockOp::Acquire),
-        KeyChange::Renew(_) | KeyChange::Overwrite(..) => Some(LockOp::Extend),
-        KeyChange::Release => Some(LockOp::Release),
-        KeyChange::Nothing | KeyChange::Touch => None,
-    };
-    let done = match &settled {
-        Settled::Timed(LockReply::Adopted(reply)) => reply.changes().find_map(op_of),
-        _ => None,
-    };
-    // An acquisition that is refused or fails is timed too, like an RLOCK.
-    let op = done.unwrap_or_else(|| if alone.is_some_and(|it| it.takes()) { LockOp::Acquire } else { LockOp::Nothing });
     if let Some((histogram, read_at)) = timer_of(op, read_at) {
         let now = service.clock.now();
         histogram(&service.counters.durations).record(now.since(read_at));
-        if done == Some(LockOp::Acquire) {
+        if op == LockOp::Acquire && matches!(settled, Settled::Timed(_)) {
             service.latency.record(now.as_micros().saturating_sub(read_at.as_micros()), now);
         }
     }

@@ -11,7 +11,6 @@ mod objections;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use redlock_adopt::shown;
 use redlock_locks::coordinator::{ClientPresence, Coordinator, Released};
 use redlock_locks::set::Applied;
 use redlock_locks::set::health::{Cause, Obstacle};
@@ -106,7 +105,10 @@ fn name_locks(locks: &[HeldLock]) -> String {
         return String::new();
     }
 
-    let mut names: Vec<String> = locks.iter().map(|lock| shown(lock.resource.as_bytes())).collect();
+    let mut names: Vec<String> = locks
+        .iter()
+        .map(|lock| crate::command::printable(lock.resource.as_bytes(), crate::limits::REASON_BYTES))
+        .collect();
     names.sort_unstable();
     names.dedup();
     format!(". These locks may still be held (the list is incomplete; see `redlock-proxy locks`): {}", names.join(", "))

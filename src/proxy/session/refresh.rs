@@ -1,7 +1,6 @@
-//! Prolongs the adopted locks of a reply that is about to be written.
+//! Prolongs the locks of a reply that is about to be written.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::FutureExt;
@@ -9,7 +8,6 @@ use futures_util::future::BoxFuture;
 
 use super::lock_commands::LockReply;
 use super::reply_queue::ReplyId;
-use crate::adoption::Adoption;
 
 /// A reply whose locks are being prolonged, because a busy machine or a slow reader has used up their margin.
 #[derive(Default)]
@@ -17,10 +15,10 @@ pub(super) struct Refresh(Option<BoxFuture<'static, (ReplyId, LockReply)>>);
 
 impl Refresh {
     #[cold]
-    pub(super) fn start(&mut self, (id, mut reply): (ReplyId, LockReply), adoption: Arc<Adoption>) {
+    pub(super) fn start(&mut self, (id, mut reply): (ReplyId, LockReply)) {
         self.0 = Some(Box::pin(async move {
-            if let LockReply::Adopted(adopted) = &mut reply {
-                adopted.prolong(&adoption).await;
+            if let LockReply::Intercepted(changed) = &mut reply {
+                changed.prolong().await;
             }
             (id, reply)
         }));

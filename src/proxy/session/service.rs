@@ -20,12 +20,12 @@ use tokio::time::Instant;
 
 use super::accept::ConnectionPermits;
 use super::operators::{Details, Objections};
-use crate::adoption::Adoption;
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::command::{CommandError, LockCommand};
 use crate::config::{Address, Config, CurrentLimits, Limits, Tcp, Users};
 use crate::drain::Drain;
+use crate::interception::Interception;
 use crate::limits::{DRAIN_CLOSING, DRAIN_IDLE_FRACTION, UNUSUAL_TTL_MS};
 use crate::local::{ServerView, Snapshot};
 use crate::relay::client::Unblocker;
@@ -67,7 +67,7 @@ pub struct Service {
     /// See [`Config::lends_credentials`].
     pub(super) lends_credentials: bool,
     pub(super) log_once: Arc<LogOnce>,
-    pub(crate) adoption: Arc<Adoption>,
+    pub(crate) interception: Arc<dyn Interception>,
     pub(crate) objections: Arc<Objections>,
     pub(crate) details: Arc<Details>,
     /// The host's name and the first TCP port, by which people tell proxies apart.
@@ -99,25 +99,30 @@ pub struct ServerInfo {
     pub descriptor_limit: u64,
 }
 
+/// What runs the clients' commands.
+pub(crate) struct Backends {
+    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) upstreams: Option<Arc<Upstreams>>,
+    pub(crate) interception: Arc<dyn Interception>,
+}
+
 impl Service {
-    /// Creates the state that all sessions share. `coordinator` runs the lock commands, and `primaries` returns a
-    /// snapshot of the primaries' state.
-    pub fn new(
+    /// Creates the state that all sessions share. `primaries` returns a snapshot of the primaries' state.
+    pub(crate) fn new(
         config: &Config,
-        coordinator: Arc<Coordinator>,
+        Backends { coordinator, upstreams, interception }: Backends,
         counters: Arc<Counters>,
         drain: Drain,
         server_info: ServerInfo,
         max_ttl: MaxTtl,
         primaries: impl Fn() -> Snapshot + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let upstreams = Upstreams::new(config, &counters).map(|it| Arc::new(it.beside(&coordinator)));
         let drain_idle_timeout = config.shutdown_grace / DRAIN_IDLE_FRACTION;
         let host = &server_info.host_name;
         let name = format!("{host}:{}", server_info.tcp_port);
         let clients = Clients::new();
         Arc::new(Self {
-            adoption: Adoption::new(config, &coordinator, &counters, &max_ttl, upstreams.clone()),
+            interception,
             name: name.as_str().into(),
             via: via(config, host, server_info.tcp_port).into(),
             objections: Objections::new(&coordinator, name),
@@ -214,7 +219,7 @@ impl Service {
         Arc::new(Self {
             limits: config.limits,
             command_limits: self.command_limits.reconfigured(config),
-            adoption: self.adoption.with_limits(config.limits),
+            interception: self.interception.with_limits(config.limits),
             rbreak: config.rbreak,
             lends_credentials: config.lends_credentials(),
             server_info: ServerInfo { max_clients, ..self.server_info.clone() },

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use redlock_adopt::KeyChange;
 use redlock_core::lock::Moment;
 use redlock_locks::coordinator::{Coordinator, Grant, LockSession, LockSlot, Loss, ReserveError};
 use redlock_resp::Reply;
@@ -19,6 +18,7 @@ use tokio::time::Instant;
 use super::lock_commands::LockReply;
 use super::reply_queue::Settled;
 use crate::command::{Binding, LockCommand, Rlock};
+use crate::interception::Effect;
 
 /// The session locks of one client.
 pub(super) struct SessionLocks {
@@ -235,14 +235,14 @@ impl HeldLocks {
     /// Updates the estimate of how many locks the client holds, and until when, with the outcome of a lock command that
     /// completed at `now`.
     pub(super) fn note(&mut self, op: LockOp, settled: &Settled<LockReply>, now: Moment) {
-        // What a command does to an adopted lock is known only once it has run.
-        if let Settled::Timed(LockReply::Adopted(adopted)) = settled {
-            for change in adopted.changes() {
-                match change {
-                    (KeyChange::Take(..), Some(validity)) => self.add(1, validity),
-                    (_, Some(validity)) => self.add(usize::from(self.count == 0), validity),
-                    (KeyChange::Release, None) => self.count = self.count.saturating_sub(1),
-                    (_, None) => {}
+        // What an intercepted command does is known only once it has run.
+        if let Settled::Timed(LockReply::Intercepted(changed)) = settled {
+            for effect in changed.effects() {
+                match effect {
+                    Effect::Took(Some(validity)) => self.add(1, validity),
+                    Effect::Extended(Some(validity)) => self.add(usize::from(self.count == 0), validity),
+                    Effect::Released => self.count = self.count.saturating_sub(1),
+                    Effect::Took(None) | Effect::Extended(None) => {}
                 }
             }
         }

@@ -26,9 +26,12 @@ use redlock_metrics::counters::Counters;
 use redlock_net::Listener;
 
 use super::{ServerInfo, Service, accept_loop};
+use crate::adoption::Adoption;
 use crate::config::{Address, Config};
 use crate::drain::Drain;
 use crate::local::Snapshot;
+use crate::relay::Upstreams;
+use crate::session::Backends;
 
 /// Timeout for expected events. Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -327,8 +330,11 @@ impl Proxy {
             wait: None,
             obstacles: Vec::new(),
         };
-        let service =
-            Service::new(&config, coordinator, counters, Drain::default(), server_info, MaxTtl::new(&config), snapshot);
+        let max_ttl = MaxTtl::new(&config);
+        let upstreams = Upstreams::new(&config, &counters).map(|it| Arc::new(it.beside(&coordinator)));
+        let interception = Adoption::new(&config, &coordinator, &counters, &max_ttl, upstreams.clone());
+        let backends = Backends { coordinator, upstreams, interception };
+        let service = Service::new(&config, backends, counters, Drain::default(), server_info, max_ttl, snapshot);
         let listener = Listener::bind(&config.listen[0].address).await.expect("a free port");
         let address = listener.local_address().expect("a bound address");
         let services = watch::Sender::new(Arc::clone(&service)).subscribe();

@@ -18,13 +18,13 @@ pub(crate) struct Arrivals {
     /// The length of the stream so far.
     received: u64,
     /// The reads that may still be buffered, oldest first.
-    reads: VecDeque<Mark>,
+    reads: VecDeque<Stamp>,
     unread: Option<Unread>,
 }
 
 /// The bytes from this offset on arrived no earlier than `time`.
 #[derive(Debug, Clone, Copy)]
-struct Mark {
+struct Stamp {
     offset: u64,
     time: Moment,
 }
@@ -34,7 +34,7 @@ struct Mark {
 struct Unread {
     since: Moment,
     /// Where it ended when it was measured. This advances `since` for a client that never lets its socket drain.
-    end: Option<Mark>,
+    end: Option<Stamp>,
 }
 
 impl Arrivals {
@@ -50,7 +50,7 @@ impl Arrivals {
 
         let time = self.unread.as_ref().map_or(now, |unread| unread.since);
         if self.reads.back().is_none_or(|last| time.since(last.time) >= RESOLUTION) {
-            self.reads.push_back(Mark { offset: self.received, time });
+            self.reads.push_back(Stamp { offset: self.received, time });
         }
         self.received += count as u64;
 
@@ -77,7 +77,7 @@ impl Arrivals {
         if count == 0 {
             self.unread = None;
         } else if let Some(unread) = &mut self.unread {
-            unread.end.get_or_insert(Mark { offset: self.received + count, time: now });
+            unread.end.get_or_insert(Stamp { offset: self.received + count, time: now });
         }
     }
 

@@ -51,8 +51,35 @@ pub(super) fn schedule(seed: u64, random: &mut Random) -> Schedule {
         events.push((random.between(1_000, span), member_fault(random)));
     }
 
+    if !differ && random.percent(30) {
+        finish_the_move(&mut events, &fronts, span, random);
+    }
+
     events.sort_by_key(|(at, _)| *at);
     Schedule { setup, events, length: span }
+}
+
+/// Turns the shadows off, proxy by proxy. As that step requires, all locks of the pattern go through the proxies, and can be adopted.
+fn finish_the_move(events: &mut Events, fronts: &[Front], span: Ms, random: &mut Random) {
+    events.retain(|(_, event)| !matches!(event, Event::Reconfigure(..)));
+    for (_, event) in events.iter_mut() {
+        let Event::RunWorker(worker) = event else { continue };
+        worker.database = 0;
+        if worker.route == Route::Upstream {
+            worker.route = Route::AnyProxy;
+        }
+        if worker.library == Library::SetThenExpire {
+            worker.library = Library::Set;
+        }
+    }
+
+    let mut at = random.between(0, span / 3);
+    for (number, front) in fronts.iter().enumerate() {
+        let proxy = Hosts::proxy(number);
+        events.push((at, Event::Reconfigure(proxy, Front { lacks_shadows: true, ..*front })));
+        events.push((at, Event::Stop(proxy, How::Clean, 300)));
+        at += random.pick(&[1_000, 5_000]);
+    }
 }
 
 /// A proxy of another application, or of another stage of the move.

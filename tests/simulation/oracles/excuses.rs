@@ -9,7 +9,7 @@ pub(crate) enum Excuse {
     Orphan,
     /// Limit 1.19: the lock would have two holders on one Redis too.
     AsOnOneRedis,
-    /// Relaying: while an upstream without a password is down, `RLOCK` is open to a restricted user, as to any anonymous client.
+    /// Relaying: while an upstream without a password is down, a lock without a guard is open to a restricted user, as to anyone.
     OpenUpstream,
 
     /// Limit 1.4: another client ends the lock, with `RBREAK`.

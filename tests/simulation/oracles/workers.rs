@@ -104,7 +104,9 @@ impl World {
         self.verdict.count(if route == Route::Upstream { "direct grants" } else { "grants to workers" });
         if user == Some("guest") {
             let is_hidden = hold.take.sent < self.ledger.workers.upstream_hidden_until;
-            let excuse = (library == Library::Native && is_hidden).then_some(Excuse::OpenUpstream);
+            let front = hold.take.process.and_then(|process| self.processes[process].settings.front);
+            let has_no_guard = library == Library::Native || front.is_some_and(|front| front.lacks_shadows);
+            let excuse = (has_no_guard && is_hidden).then_some(Excuse::OpenUpstream);
             self.judge(Oracle::Relay, Some(lock), excuse, "a user without the right has the lock");
         }
 

@@ -4,7 +4,7 @@ const R: Duration = Duration::from_millis(60);
 
 /// Builds a round that begins at `ms`. A word is a key, and a character a primary: `.` vacant, `?` missing, a
 /// lower-case letter a rival with one key, and an upper-case one a rival with two.
-fn survey(keys: &str, ms: u64) -> Survey {
+fn view(keys: &str, ms: u64) -> RaceView {
     let found = |byte: Option<&u8>| match byte {
         Some(b'.') => Found::Vacant,
         Some(b'?') | None => Found::Missing,
@@ -14,18 +14,18 @@ fn survey(keys: &str, ms: u64) -> Survey {
     };
     let keys = keys.split(' ').map(|key| core::array::from_fn(|node| found(key.as_bytes().get(node)))).collect();
     let began = Moment::from_micros(ms * 1_000);
-    Survey { quorum: Quorum::majority(3).expect("a size"), keys, began, ended: began.after(R), round_trip: R }
+    RaceView { quorum: Quorum::majority(3).expect("a size"), keys, began, ended: began.after(R), round_trip: R }
 }
 
 impl Race {
     fn attempt(&mut self, keys: &str, ms: u64) -> RaceStep {
-        let mut survey = survey(keys, ms);
-        let order: Vec<NodeId> = survey.quorum.nodes().collect();
-        self.handle_attempt(&mut survey, &order, 0)
+        let mut view = view(keys, ms);
+        let order: Vec<NodeId> = view.quorum.nodes().collect();
+        self.handle_attempt(&mut view, &order, 0)
     }
 
     fn read(&mut self, keys: &str, ms: u64) -> RaceStep {
-        self.handle_read(&mut survey(keys, ms))
+        self.handle_read(&mut view(keys, ms))
     }
 }
 
@@ -45,7 +45,7 @@ fn favourite_gives_way_after_a_retry_that_has_timed_out() {
     assert_eq!(race.attempt(".a?", 0), RaceStep::Attempt(R / 4));
     assert_eq!(race.clone().attempt(".b?", 100), RaceStep::Attempt(R / 4));
 
-    let mut slow = Survey { ended: Moment::from_micros(600_000), ..survey(".b?", 100) };
+    let mut slow = RaceView { ended: Moment::from_micros(600_000), ..view(".b?", 100) };
     let order: Vec<NodeId> = slow.quorum.nodes().collect();
     assert_eq!(race.handle_attempt(&mut slow, &order, 0), RaceStep::Read(R));
 }

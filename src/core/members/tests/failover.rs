@@ -138,7 +138,7 @@ fn quarantine_runs_from_the_announcement_to_a_late_member() {
 /// A simulated Redis server process. Its lock records never expire and are never released.
 #[derive(Default)]
 struct Server {
-    marks: Marks,
+    marks: MemberKeys,
     records: BTreeSet<usize>,
 }
 
@@ -177,7 +177,7 @@ impl Race {
         let sound = World::sound(total);
         let server = |index: usize| {
             let marker = Marker { run: index.to_string().into(), ..sound.marker(index) }.encode();
-            let marks = Marks { marker: Some(marker), members: sound.records[index].clone(), incarnations: None };
+            let marks = MemberKeys { marker: Some(marker), members: sound.records[index].clone(), incarnations: None };
             Server { marks, ..Server::default() }
         };
         let proxy = |_| Proxy {
@@ -223,7 +223,7 @@ impl Race {
     }
 
     fn observe(&self, server: usize, asked: Moment) -> Observation {
-        let Marks { marker, members, incarnations } = self.servers[server].marks.clone();
+        let MemberKeys { marker, members, incarnations } = self.servers[server].marks.clone();
         let clock = ClockReading { micros: self.now, asked, answered: Moment::from_micros(self.now) };
         Observation { incarnations, marker, record: Some(members), clock }
     }

@@ -12,7 +12,7 @@ const LINKS: usize = 4;
 /// connections to each.
 struct Wires {
     state: Membership,
-    pairs: [Marks; 3],
+    pairs: [MemberKeys; 3],
     links: Vec<Link>,
     now: u64,
     random: u64,
@@ -143,7 +143,7 @@ const PRIMARIES: usize = 4;
 const TTL_MS: u64 = 1_000;
 
 struct Server {
-    pair: Marks,
+    pair: MemberKeys,
     run: u64,
 }
 
@@ -172,7 +172,7 @@ impl Proxy {
 
 impl Faults {
     fn new(seed: u64) -> Self {
-        let servers = std::array::from_fn(|index| Server { pair: Marks::default(), run: 1 + index as u64 });
+        let servers = std::array::from_fn(|index| Server { pair: MemberKeys::default(), run: 1 + index as u64 });
         let proxies = [Proxy::new("abcd"), Proxy::new("wxyz")];
         Self { servers, proxies, now: 1_000_000, random: seed, events: Vec::new() }
     }
@@ -217,11 +217,11 @@ impl Faults {
         let index = self.below(PRIMARIES);
         let event = match self.below(6) {
             0 => {
-                self.servers[index].pair = Marks::default();
+                self.servers[index].pair = MemberKeys::default();
                 "is flushed"
             }
             1 => {
-                self.servers[index] = Server { pair: Marks::default(), run: self.now };
+                self.servers[index] = Server { pair: MemberKeys::default(), run: self.now };
                 "restarts empty"
             }
             2 => {

@@ -19,7 +19,7 @@ use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
 use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
 use crate::lock::{
     AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, KeyState, Moment, NodeId,
-    Permits, Quorum, Race, RaceStep, Readers, ReadersVote, Resource, Rival, Sharer, Survey, Token, Validity,
+    Permits, Quorum, Race, RaceStep, RaceView, Readers, ReadersVote, Resource, Rival, Sharer, Token, Validity,
 };
 use crate::primary::{NoticeKind, SingleRound, Voters};
 
@@ -238,23 +238,23 @@ impl Coordinator {
         // The vote of the first member may come after the verdict.
         let patience = began.after(self.round_trip() * 3 / 2).since(self.clock.now());
         let _ = timeout(patience, join_all(rounds.iter().map(|round| round.complete()))).await;
-        let mut survey = self.survey(request, (quorum, began), |key, node| match rounds[key].vote(node) {
+        let mut view = self.view(request, (quorum, began), |key, node| match rounds[key].vote(node) {
             Some(AcquireVote::Granted) => Found::Vacant,
             Some(AcquireVote::Held(holder)) => contest.found(request, (&request.resources[key], node), &holder),
             Some(AcquireVote::Silent | AcquireVote::Unsent) => Found::Missing,
             None => Found::Pending,
         });
-        self.identify_readers(contest, request, &mut survey).await;
-        let step = contest.race.handle_attempt(&mut survey, &self.member_order(request, quorum), self.entropy.jitter());
-        survey.lasting().for_each(|id| self.hints.lasting.insert(id));
-        self.ask_for_proof(contest, request, &survey, step);
+        self.identify_readers(contest, request, &mut view).await;
+        let step = contest.race.handle_attempt(&mut view, &self.member_order(request, quorum), self.entropy.jitter());
+        view.lasting().for_each(|id| self.hints.lasting.insert(id));
+        self.ask_for_proof(contest, request, &view, step);
         step
     }
 
     /// Asks the other proxies about each RMLOCK on a quorum. Without an answer, only time shows that it holds its keys.
-    fn ask_for_proof(&self, contest: &mut Contest, request: &AcquireRequest, survey: &Survey, step: RaceStep) {
+    fn ask_for_proof(&self, contest: &mut Contest, request: &AcquireRequest, view: &RaceView, step: RaceStep) {
         contest.awaits_proof = false;
-        for holder in survey.holders().flatten().filter(|_| step != RaceStep::Refuse) {
+        for holder in view.holders().flatten().filter(|_| step != RaceStep::Refuse) {
             contest.awaits_proof = true;
             if !contest.unproven.contains(&holder.id) {
                 contest.unproven.push(holder.id);
@@ -324,14 +324,14 @@ impl Coordinator {
         let reads: Vec<_> = request.resources.iter().map(|key| self.read_records(key, agree, Voters::Sound)).collect();
         let tallies = join_all(reads.iter().map(|read| self.await_read(read))).await;
         contest.holder = tallies[0].holder().map(Bytes::copy_from_slice).zip(tallies[0].remaining());
-        let mut survey = self.survey(request, (reads[0].quorum, began), |key, node| match tallies[key].vote(node) {
+        let mut view = self.view(request, (reads[0].quorum, began), |key, node| match tallies[key].vote(node) {
             _ if tallies[key].is_pending(node) => Found::Pending,
             InspectVote::Free => Found::Vacant,
             InspectVote::Held(Holder::Shared, _) if request.kind.is_shared() => Found::Compatible,
             InspectVote::Held(holder, _) => contest.found(request, (&request.resources[key], node), holder),
             InspectVote::Quarantined | InspectVote::Unknown => Found::Missing,
         });
-        self.identify_readers(contest, request, &mut survey).await;
+        self.identify_readers(contest, request, &mut view).await;
         if let Some(winner) = contest.holder.clone().filter(|(record, _)| !AdoptedRecord::marks_release(record)) {
             self.hints.races.share(hash_keys(request.resources.iter()), began, winner);
         }
@@ -344,34 +344,34 @@ impl Coordinator {
             contest.race.follows = entrant.follows();
         }
 
-        let step = contest.race.handle_read(&mut survey);
-        self.ask_for_proof(contest, request, &survey, step);
-        survey.lasting().for_each(|id| self.hints.lasting.insert(id));
+        let step = contest.race.handle_read(&mut view);
+        self.ask_for_proof(contest, request, &view, step);
+        view.lasting().for_each(|id| self.hints.lasting.insert(id));
         step
     }
 
     /// Replaces each member's readers with one of them. They may all be failing attempts, and a series of those must not
     /// pass for one lasting record.
-    async fn identify_readers(&self, contest: &mut Contest, request: &AcquireRequest, survey: &mut Survey) {
+    async fn identify_readers(&self, contest: &mut Contest, request: &AcquireRequest, view: &mut RaceView) {
         let before = std::mem::take(&mut contest.readers);
-        for (resource, found) in request.resources.iter().zip(&mut survey.keys) {
+        for (resource, found) in request.resources.iter().zip(&mut view.keys) {
             let anonymous = contest.readers_id(resource);
             let is_shared = |found: &Found| matches!(found, Found::Rival(it) if it.id == anonymous);
             let members = found.iter().filter(|it| is_shared(it)).count();
             // After a first split, a further round trip would only delay the favourite.
             let semaphore = request.kind.permits();
             let needs_lists =
-                members >= survey.quorum.needed() || members > 0 && (!before.is_empty() || semaphore.is_some());
+                members >= view.quorum.needed() || members > 0 && (!before.is_empty() || semaphore.is_some());
             let mut lists = if needs_lists { self.reader_lists(resource, Voters::Sound).await.0 } else { Vec::new() };
             if let Some(size) = semaphore {
                 ignore_entries(size, &mut lists, found);
             }
-            let Readers { longest, count } = Readers::of(&lists, survey.quorum);
+            let Readers { longest, count } = Readers::of(&lists, view.quorum);
             if longest.is_empty() && count > 0 {
                 // They are too many to list.
                 continue;
             }
-            let is_listed = lists.iter().filter(|it| **it != ReadersVote::Unknown).count() >= survey.quorum.needed();
+            let is_listed = lists.iter().filter(|it| **it != ReadersVote::Unknown).count() >= view.quorum.needed();
             let holder = self.pick_reader(&longest, |it| it.keys == 1 || it.is_lasting);
             for (node, found) in found.iter_mut().enumerate().filter(|(_, it)| is_shared(it)) {
                 let reader = holder.or_else(|| match lists.get(node)? {
@@ -384,12 +384,12 @@ impl Coordinator {
                         Some(Rival { id: anonymous, keys: 1, is_lasting: self.hints.lasting.contains(anonymous) })
                     }
                 });
-                let unique = xxh64(&node.to_le_bytes(), survey.ended.as_micros());
+                let unique = xxh64(&node.to_le_bytes(), view.ended.as_micros());
                 let reader = reader.unwrap_or(Rival { id: unique, keys: 1, is_lasting: false });
                 contest.readers.push(reader.id);
                 *found = Found::Rival(reader);
             }
-            if members >= survey.quorum.needed() && holder.is_some_and(|it| it.keys == 1 || it.is_lasting) {
+            if members >= view.quorum.needed() && holder.is_some_and(|it| it.keys == 1 || it.is_lasting) {
                 return;
             }
         }
@@ -404,12 +404,12 @@ impl Coordinator {
         readers.clone().find(is_preferred).or_else(|| readers.next_back())
     }
 
-    fn survey(
+    fn view(
         &self,
         request: &AcquireRequest,
         (quorum, began): (Quorum, Moment),
         found: impl Fn(usize, NodeId) -> Found,
-    ) -> Survey {
+    ) -> RaceView {
         let mut keys = vec![[Found::Missing; PRIMARIES]; request.resources.len()];
         for (key, on_nodes) in keys.iter_mut().enumerate() {
             for node in quorum.nodes() {
@@ -419,7 +419,7 @@ impl Coordinator {
                 };
             }
         }
-        Survey { quorum, keys, began, ended: self.clock.now(), round_trip: self.round_trip() }
+        RaceView { quorum, keys, began, ended: self.clock.now(), round_trip: self.round_trip() }
     }
 
     /// Sorts the members by name, which all proxies share. The lock's name rotates them, so that no site always wins.

@@ -135,19 +135,14 @@ impl UpstreamRelay {
 
     /// Queues the upstream writes, such as `PUBLISH`, that one request postponed until its lock had changed. If that
     /// would exceed the limit on unanswered writes, drops all of them and reports them as failed.
-    pub(crate) fn defer(
-        &mut self,
-        writes: Vec<Vec<Bytes>>,
-        reporter: &Arc<impl ReportWrite + 'static>,
-        connection: &Connection,
-    ) {
+    pub(crate) fn defer(&mut self, writes: Vec<Vec<Bytes>>, reporter: &Arc<dyn ReportWrite>, connection: &Connection) {
         if writes.is_empty() {
             return;
         }
 
         let pending = |words| {
             let mut write = PendingWrite::new(words);
-            write.reported_to = Some(Arc::clone(reporter) as _);
+            write.reported_to = Some(Arc::clone(reporter));
             write
         };
 

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use redlock_locks::lock::{Drift, Moment, NodeId, Quorum, Ttl};
-use redlock_locks::primary::members::{MarkerTask, Marks, MemberRules, Membership, Name};
+use redlock_locks::primary::members::{MarkerTask, MemberKeys, MemberRules, Membership, Name};
 use redlock_locks::primary::{ClockReading, Epoch, Marker, MarkerState, Observation};
 use stateright::{Model, Property};
 
@@ -52,7 +52,7 @@ const LATER: Moment = Moment::from_micros(10_000_000);
 /// about the membership.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct World {
-    primaries: Vec<Marks>,
+    primaries: Vec<MemberKeys>,
     proxies: [Membership; 2],
 }
 
@@ -89,7 +89,7 @@ fn rules(total: usize) -> MemberRules {
     }
 }
 
-fn observe(marks: &Marks) -> Observation {
+fn observe(marks: &MemberKeys) -> Observation {
     let clock = ClockReading { micros: 0, asked: START, answered: START };
     Observation {
         incarnations: marks.incarnations.clone(),
@@ -133,11 +133,11 @@ impl Bootstrap {
 
     /// Returns the primary's contents after the proxy's write, or `None` if there is nothing to write or the
     /// compare-and-set fails.
-    fn written(&self, state: &World, proxy: usize, letter: char) -> Option<Marks> {
+    fn written(&self, state: &World, proxy: usize, letter: char) -> Option<MemberKeys> {
         let there = &state.primaries[self.primary(letter)];
-        let marker = |marks: &Marks| marks.marker.as_deref().and_then(Marker::parse);
+        let marker = |marks: &MemberKeys| marks.marker.as_deref().and_then(Marker::parse);
         if let Some(marker) = marker(there).filter(|_| self.rules == BootstrapRules::WithoutTheOthers) {
-            return Some(Marks {
+            return Some(MemberKeys {
                 marker: Some(Marker { state: MarkerState::Sound, ..marker }.encode()),
                 ..there.clone()
             });
@@ -147,7 +147,7 @@ impl Bootstrap {
         loop {
             let MarkerTask::Write { found, written } = membership.task(node, LATER, epoch) else { return None };
             if written.incarnations == found.incarnations {
-                let stored = |marks| Marks { incarnations: None, ..marks };
+                let stored = |marks| MemberKeys { incarnations: None, ..marks };
                 return (stored(found) == *there).then(|| stored(written));
             }
             // No server is replaced here, so crash vectors would only multiply the states. Skip over their writes.
@@ -163,7 +163,7 @@ impl Model for Bootstrap {
     fn init_states(&self) -> Vec<World> {
         let kept = |letter: &char| {
             let marker = format!("1 main {} 1000 {letter} {:032x} sound", self.marked.len(), 0);
-            Marks { marker: self.marked.contains(*letter).then(|| marker.into()), ..Marks::default() }
+            MemberKeys { marker: self.marked.contains(*letter).then(|| marker.into()), ..MemberKeys::default() }
         };
         let proxy =
             |list: &str| Membership::new(rules(list.len()), list.chars().map(name).collect()).expect("a small set");
