@@ -40,7 +40,8 @@ pub struct Listed {
 #[derive(Debug, Clone, Copy)]
 pub struct Usage {
     setting: Setting,
-    listed: Listed,
+    /// `None` until the listing has been read.
+    listed: Option<Listed>,
     /// Until when its locks may last, even if the primaries lose the listing.
     followed_until: Option<Moment>,
     is_announced: bool,
@@ -50,7 +51,7 @@ pub struct Usage {
 
 impl Usage {
     pub fn new(setting: Setting) -> Self {
-        Self { setting, listed: Listed::default(), followed_until: None, is_announced: false, has_prolonged: false }
+        Self { setting, listed: None, followed_until: None, is_announced: false, has_prolonged: false }
     }
 
     pub fn setting(&self) -> Setting {
@@ -62,7 +63,8 @@ impl Usage {
             Setting::Adopted if self.is_announced => Stage::Adopted,
             Setting::Adopted => Stage::Announcing,
             // A proxy without shadows would not see a lock on the upstream.
-            Setting::Pending if self.listed.without_shadows => Stage::Adopted,
+            Setting::Pending if self.has_unshadowed_proxy() => Stage::Adopted,
+            Setting::Pending if self.listed.is_none() => Stage::Followed,
             _ if self.followed_until.is_some() || self.has_prolonged => Stage::Followed,
             _ => Stage::Relayed,
         }
@@ -70,12 +72,12 @@ impl Usage {
 
     /// Whether a lock that began on the upstream could be granted again by a proxy without shadows.
     pub fn has_unshadowed_proxy(&self) -> bool {
-        self.listed.without_shadows
+        self.listed.is_some_and(|listed| listed.without_shadows)
     }
 
     /// Notes the listing as it is `now`. A lock that exists now has ended by `locks_end`, unless it is prolonged.
     pub fn note_listing(&mut self, listed: Listed, now: Moment, locks_end: Moment) {
-        self.listed = listed;
+        self.listed = Some(listed);
         if listed.has_locks {
             self.followed_until = Some(locks_end);
         }
@@ -93,7 +95,7 @@ impl Usage {
 
     /// Returns whether this proxy must list the pattern. If it then fails to, it must call [`Self::note_prolonged`].
     pub fn begin_listing(&mut self) -> bool {
-        core::mem::take(&mut self.has_prolonged) || self.setting == Setting::Adopted
+        core::mem::take(&mut self.has_prolonged) || self.stage() > Stage::Followed
     }
 }
 

@@ -180,8 +180,9 @@ impl Patterns {
     /// Lists this proxy's patterns, and waits for the others to learn those that are new. Returns whether a quorum has answered.
     async fn announce(&self, primaries: &Primaries, call: impl Fn()) -> bool {
         let Some(before) = self.exchange(primaries, &[]).await else { return false };
+        self.learn(&before);
         let known = self.known();
-        let mut adopted = known.patterns.iter().filter(|pattern| pattern.setting() == Setting::Adopted);
+        let mut adopted = known.patterns.iter().filter(|pattern| pattern.stage() > Stage::Followed);
         let is_news = adopted.any(|pattern| self.entries_of(pattern).any(|entry| !before.contains(&entry)));
 
         if !self.update(primaries).await {
@@ -219,7 +220,7 @@ impl Patterns {
         primaries.list_patterns(&entries, self.locks.coordinator().wall_clock_ms()?, life).await
     }
 
-    fn learn(&self, listing: &BTreeSet<Bytes>) {
+    pub(super) fn learn(&self, listing: &BTreeSet<Bytes>) {
         let known = self.known();
         let mut patterns = known.patterns.clone();
         for entry in listing.iter().filter(|entry| entry.starts_with(SHADOWED)) {

@@ -7,25 +7,32 @@ use std::time::Duration;
 
 use redlock_core::lock::Moment;
 
-/// A client that pauses for longer is unlikely to send a request just as its connection closes.
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// How many of its usual pauses a client gets.
-const PATIENCE: u32 = 3;
+/// A client that pauses for longer is unlikely to send a request just as its connection closes, and must not delay a restart.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// For how long a pause is remembered beside shorter ones, such as those within a burst.
+const MEMORY: Duration = Duration::from_secs(3);
+/// How many of its pauses a client gets.
+const PATIENCE: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     last_input: Option<Moment>,
-    /// The longest recent pause.
-    pause: Duration,
+    /// The longest recent pause, and its end.
+    pause: Option<(Duration, Moment)>,
 }
 
 impl Pace {
     pub(super) fn note_input(&mut self, now: Moment) {
-        let pause = self.last_input.replace(now).map_or_default(|last| now.since(last));
-        self.pause = if pause > LONGEST_PAUSE { Duration::ZERO } else { pause.max(self.pause * 3 / 4) };
+        let Some(last) = self.last_input.replace(now) else { return };
+        let pause = now.since(last);
+
+        self.pause.take_if(|(longest, end)| *longest <= pause || now.since(*end) > MEMORY);
+        if pause <= LONGEST_PAUSE {
+            self.pause.get_or_insert((pause, now));
+        }
     }
 
     pub(super) fn expects_input(&self, now: Moment) -> bool {
-        self.last_input.is_some_and(|last| now.since(last) < PATIENCE * self.pause)
+        self.last_input.zip(self.pause).is_some_and(|(last, (pause, _))| now.since(last) < PATIENCE * pause)
     }
 }

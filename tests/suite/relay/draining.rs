@@ -394,14 +394,16 @@ async fn eof_arrives_with_the_reply_to_quit() {
 async fn a_client_with_a_steady_pace_is_closed_with_a_reply() {
     let (_upstream, proxy) = upstream_and_proxy(Kind::any(), 40_000).await;
     let mut pooled = proxy.connect().await;
-    let pause = || tokio::time::sleep(Duration::from_millis(900));
+    let pause = || tokio::time::sleep(Duration::from_millis(700));
     assert_eq!(pooled.call(&["INCR", "count"]).await, Value::Integer(1));
     pause().await;
-    assert_eq!(pooled.call(&["INCR", "count"]).await, Value::Integer(2));
+    for count in 2..10 {
+        assert_eq!(pooled.call(&["INCR", "count"]).await, Value::Integer(count));
+    }
 
     proxy.terminate();
     pause().await;
-    assert_eq!(pooled.call(&["INCR", "count"]).await, Value::Integer(3));
+    assert_eq!(pooled.call(&["INCR", "count"]).await, Value::Integer(10));
     pooled.expect_eof().await;
     drop(pooled);
     ended(&proxy).await;

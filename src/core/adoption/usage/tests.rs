@@ -20,6 +20,13 @@ fn a_pattern_is_followed_for_as_long_as_its_locks_may_last() {
 }
 
 #[test]
+fn a_pending_pattern_is_relayed_only_once_the_listing_lacks_it() {
+    let mut usage = Usage::new(Setting::Pending);
+    assert_eq!(usage.stage(), Stage::Followed);
+    assert_eq!(read(&mut usage, Listed::default(), 0), Stage::Relayed);
+}
+
+#[test]
 fn a_follower_lists_a_pattern_only_after_a_renewal() {
     let mut usage = Usage::new(Setting::Absent);
     read(&mut usage, SHADOWED, 0);
@@ -45,6 +52,7 @@ fn locks_begin_on_the_primaries_only_after_the_announcement() {
 fn only_a_pending_pattern_joins_a_proxy_without_shadows() {
     let mut pending = Usage::new(Setting::Pending);
     assert_eq!(read(&mut pending, UNSHADOWED, 0), Stage::Adopted);
+    assert!(pending.begin_listing());
     assert_eq!(read(&mut pending, SHADOWED, 10), Stage::Followed);
 
     // It may be another application's.
