@@ -69,7 +69,8 @@ pub(crate) enum Library {
 struct Actor {
     worker: Worker,
     random: Random,
-    connections: BTreeMap<SocketAddr, ByteClient>,
+    /// Each with the time at which it was opened.
+    connections: BTreeMap<SocketAddr, (ByteClient, Ms)>,
     /// How many data commands it has sent.
     writes: i64,
 }
@@ -192,7 +193,7 @@ impl Actor {
 
     /// Sends `command`, often in one pipeline with a data command.
     async fn call(&mut self, command: Vec<String>) -> Exchange {
-        self.connections.retain(|_, client| !client.has_ended());
+        self.connections.retain(|_, (client, _)| !client.has_ended());
         let (sent, process) = (now(), with(|world| self.choose_process(world)));
         let mut commands = vec![command.clone()];
         let write = self.random.percent(50).then(|| self.random.below(2));
@@ -203,8 +204,8 @@ impl Actor {
             commands.insert(place, words(&["INCRBY", &key, &self.writes.to_string()]));
         }
 
-        let outcomes = self.send(process, &commands).await;
-        let exchange = |(words, outcome)| Exchange { words, process, sent, answered: now(), outcome };
+        let (outcomes, connected) = self.send(process, &commands).await;
+        let exchange = |(words, outcome)| Exchange { words, process, connected, sent, answered: now(), outcome };
         let mut exchanges: Vec<_> = commands.into_iter().zip(outcomes).map(exchange).collect();
         if let Some(write) = write.map(|place| exchanges.remove(place)) {
             with(|world| world.check_write(&write));
@@ -239,18 +240,20 @@ impl Actor {
         }
     }
 
-    async fn send(&mut self, process: Option<usize>, commands: &[Vec<String>]) -> Vec<Outcome> {
+    /// Also returns when the connection was opened.
+    async fn send(&mut self, process: Option<usize>, commands: &[Vec<String>]) -> (Vec<Outcome>, Ms) {
         let mut outcomes = vec![Outcome::NotSent; commands.len()];
         let address = match process {
             Some(process) => with(|world| world.processes[process].address()),
             None if self.worker.route == Route::Upstream => upstream_address(self.worker.upstream),
-            None => return outcomes,
+            None => return (outcomes, now()),
         };
 
         let open = self.connections.remove(&address);
+        let connected = open.as_ref().map_or_else(now, |(_, connected)| *connected);
         let talk = async {
             let mut client = match open {
-                Some(client) => client,
+                Some((client, _)) => client,
                 None => self.worker.connect(APPLICATIONS, address).await?,
             };
             outcomes.fill(Outcome::Closed);
@@ -266,10 +269,10 @@ impl Actor {
             Ok(_)
                 if outcomes.iter().any(|it| matches!(it, Outcome::Reply(reply) if reply.is_error_with("READONLY"))) => {
             }
-            Ok(client) => self.connections.extend(client.map(|client| (address, client))),
+            Ok(client) => self.connections.extend(client.map(|client| (address, (client, connected)))),
             Err(_) => outcomes.iter_mut().filter(|it| **it == Outcome::Closed).for_each(|it| *it = Outcome::TimedOut),
         }
-        outcomes
+        (outcomes, connected)
     }
 }
 

@@ -25,6 +25,8 @@ struct Step {
     worker: Worker,
     /// It takes the path of the original, so a cut there holds it up too.
     from: Host,
+    /// When the original's connection was opened. A failover and `maxclients` tell old connections from new ones.
+    connected: Ms,
     at: Ms,
     words: Vec<String>,
 }
@@ -54,6 +56,7 @@ impl World {
         let step = |hold: &Hold, exchange: &Exchange, at| Step {
             worker: hold.worker,
             from: exchange.process.map_or(APPLICATIONS, |process| self.processes[process].host),
+            connected: exchange.connected,
             at,
             words: exchange.words.clone(),
         };
@@ -77,7 +80,7 @@ impl World {
                 sleep(faults.length).await;
                 with(World::heal);
             };
-            (grants, _, ()) = tokio::join!(biased; join_all(takes.iter().map(Step::run)), join_all(renewals.iter().map(Step::run)), healing);
+            (grants, _, ()) = tokio::join!(biased; join_all(takes.iter().map(Step::take)), join_all(renewals.iter().map(|it| it.run(it.connected))), healing);
         };
         history::unrecorded(|| world::host(setup, replay));
         grants.iter().all(|at| at.is_some_and(|at| at < first.until))
@@ -94,15 +97,32 @@ impl World {
 }
 
 impl Step {
-    /// Returns when it was granted, if it is a take.
-    async fn run(&self) -> Option<Ms> {
+    /// Returns when the take was granted. It is sent over a new connection too, since only a holder may refuse it.
+    async fn take(&self) -> Option<Ms> {
+        let (old, new) = tokio::join!(biased; self.run(self.connected), self.run(self.at));
+        old.into_iter().chain(new).min()
+    }
+
+    /// Sends it over a connection that was opened at `connected`, if that still works. Returns when a take was granted.
+    async fn run(&self, connected: Ms) -> Option<Ms> {
         let address = upstream_address(self.worker.upstream);
         let round_trip = with(|world| world.round_trip(self.from, world.upstream));
         let setting_up = round_trip * (1 + self.worker.handshake().len() as u64);
-        sleep(self.at.saturating_sub(now() + setting_up)).await;
+        let start = self.at.saturating_sub(setting_up);
+
+        sleep(connected.min(start).saturating_sub(now())).await;
+        let lead = Duration::from_millis(start.saturating_sub(now())).min(LONGEST_WAIT);
+        let old = if lead.is_zero() { None } else { timeout(lead, self.worker.connect(self.from, address)).await.ok() };
+        sleep(start.saturating_sub(now())).await;
 
         let call = async {
-            let mut client = self.worker.connect(self.from, address).await?;
+            let mut client = match old.flatten().filter(|client| !client.has_ended()) {
+                Some(client) => {
+                    sleep(setting_up - round_trip).await;
+                    client
+                }
+                None => self.worker.connect(self.from, address).await?,
+            };
             client.try_send_raw(encode_command(&self.words)).await.ok()?;
             client.try_read_reply().await.ok()
         };
@@ -111,7 +131,6 @@ impl Step {
     }
 }
 
-/// A limit on new connections would hit the replay, which opens one for each command, harder than the original.
 fn is_replayed(event: &Event) -> bool {
-    !matches!(event, Event::RunWorker(_) | Event::Run(_) | Event::Reconfigure(..) | Event::FillClients(..))
+    !matches!(event, Event::RunWorker(_) | Event::Run(_) | Event::Reconfigure(..))
 }

@@ -33,6 +33,8 @@ pub(crate) struct Exchange {
     pub(crate) words: Vec<String>,
     /// The proxy process to which it went.
     pub(crate) process: Option<usize>,
+    /// When its connection was opened.
+    pub(crate) connected: Ms,
     pub(crate) sent: Ms,
     pub(crate) answered: Ms,
     pub(crate) outcome: Outcome,
