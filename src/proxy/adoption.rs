@@ -73,7 +73,6 @@ mod serving;
 mod warnings;
 mod watchdog;
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use redlock_adopt::{Adopt, RelayedLocks, ScriptTexts};
@@ -159,8 +158,6 @@ impl Adoption {
         tasks.spawn(clock.host(Arc::clone(&peers).run()));
         if self.coordinator.has_primaries() {
             tasks.spawn(clock.host(Arc::clone(&self.patterns).run(Arc::clone(primaries), move || peers.call())));
-        } else {
-            self.patterns.learn(&BTreeSet::new());
         }
         if self.has_shadowed_patterns {
             tasks.spawn(clock.host(Arc::clone(&self.upstream).compare_with_primaries(Arc::clone(&self.locks))));

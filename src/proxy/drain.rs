@@ -5,8 +5,7 @@
 //! [`Drain`] is the flag that all components check or await. `server` sets it and enforces `shutdown_grace_ms`.
 //!
 //! - Releases, extensions and commands on adopted locks are still answered, and tokens stay valid.
-//! - A client is disconnected with its next reply, or after 200 ms. A new one gets a second for its first command, and one
-//!   that sends a request at least every second is awaited for twice its pause.
+//! - A client is disconnected with its next reply, or after 200 ms. A new one gets a second for its first command.
 //! - A blocking command is ended after 200 ms. Unless it has got an element, its client is disconnected without a
 //!   reply. If other commands are pipelined behind it, it gets `UNBLOCKED` instead, or null from Dragonfly.
 //! - The holder of a plain lock stays until it releases that, for at most a quarter of `shutdown_grace_ms`.

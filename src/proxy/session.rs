@@ -19,7 +19,6 @@ mod refresh;
 mod reply_queue;
 mod in_order;
 mod operators;
-mod pace;
 mod protection;
 mod service;
 mod session_locks;
@@ -49,7 +48,6 @@ pub(crate) use self::accept::accept_loop;
 use self::closing::{Activity, Expiry, Idle};
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
 pub(crate) use self::operators::listing::{Overview, overview};
-use self::pace::Pace;
 use self::protection::Origin;
 pub(crate) use self::protection::admits_anonymous_viewer;
 use self::refresh::Refresh;
@@ -124,7 +122,6 @@ struct Session {
     awaited: Resources,
     presence: Arc<ClientPresence>,
     idle: Idle,
-    pace: Pace,
     timer: ClientTimer,
     /// The client's session locks.
     locks: SessionLocks,
@@ -162,7 +159,6 @@ impl Session {
             locks: SessionLocks::new(Arc::clone(&service.coordinator)),
             held: HeldLocks::default(),
             is_in_handshake: service.upstreams.is_none(),
-            pace: Pace::default(),
             postponed: None,
             timer: ClientTimer::default(),
             service,
@@ -282,7 +278,6 @@ impl Session {
                 let now = self.service.clock.now();
                 self.client.note_read(count, now);
                 self.idle.touch();
-                self.pace.note_input(now);
                 self.presence.note_input(count, now);
                 self.locks.record_activity();
                 if self.waiting == 0 {
@@ -700,6 +695,7 @@ impl Session {
             if let Some(event) = event {
                 self.perform(event);
             }
+            self.relay.iter_mut().for_each(|relay| relay.send_linked(&self.connection));
         }
 
         if let Some(relay) = &mut self.relay {
@@ -1155,14 +1151,12 @@ impl Session {
         self.held.any() && self.idle.allows_holding()
     }
 
-    /// Whether the client has nothing to finish, and is not about to send a request.
+    /// Whether the client has nothing to finish.
     fn is_drained(&self) -> bool {
         let relay = self.relay.as_deref();
         let is_in_handshake = relay.map_or(self.is_in_handshake, UpstreamRelay::is_in_handshake);
         let is_opening = is_in_handshake && self.idle.allows_handshake();
-        let is_expected = self.idle.allows_holding() && self.pace.expects_input(self.service.clock.now());
         !is_opening
-            && !is_expected
             && self.in_flight == 0
             && self.replies.is_empty()
             && self.client.is_between_requests()

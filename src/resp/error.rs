@@ -192,6 +192,9 @@ pub enum CommandError {
     /// reported it yet.
     #[error("TRYAGAIN NOQUORUM no primary has told the time yet")]
     AdoptedClock,
+    /// A command on a key in `adopt_pending` would be refused if another proxy adopted that key.
+    #[error("TRYAGAIN NOQUORUM no quorum has told yet whether another proxy adopts this pending key")]
+    AdoptedUndecided,
     /// A command or script gives an adopted lock a ttl above `max_ttl_ms`.
     #[error(
         "REFUSED invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms; \

@@ -132,12 +132,18 @@ fn random_worlds_with_an_upstream_keep_every_guarantee() {
     check_counts(&check_worlds(generate_with_upstream), ENOUGH_WITH_UPSTREAM);
 }
 
-/// In these, Redisson's watchdog renews a lock at `maxmemory`. The first 1,000 seeds have no such world.
 #[test]
-fn worlds_with_a_full_upstream_keep_every_guarantee() {
-    for seed in [1_079, 1_499] {
+fn worlds_with_rare_troubles_of_the_upstream_keep_every_guarantee() {
+    for (seed, trouble) in [
+        (1_079, "Redisson's watchdog renews a lock at maxmemory"),
+        (1_499, "Redisson's watchdog renews a lock at maxmemory"),
+        (103_585, "a renewal needs a new connection at maxclients"),
+        (103_951, "a renewal goes to the previous master over an old connection"),
+        (204_044, "a take over an old connection reaches the new master"),
+        (205_384, "a guard is to be sent just as its session learns of a failover"),
+    ] {
         let violations = run(&generate_with_upstream(seed).expect("it has one")).verdict.violations;
-        assert!(violations.is_empty(), "seed {seed}: {violations:?}");
+        assert!(violations.is_empty(), "seed {seed}, in which {trouble}: {violations:?}");
     }
 }
 

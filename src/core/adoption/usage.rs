@@ -64,10 +64,15 @@ impl Usage {
             Setting::Adopted => Stage::Announcing,
             // A proxy without shadows would not see a lock on the upstream.
             Setting::Pending if self.has_unshadowed_proxy() => Stage::Adopted,
-            Setting::Pending if self.listed.is_none() => Stage::Followed,
+            _ if self.is_undecided() => Stage::Followed,
             _ if self.followed_until.is_some() || self.has_prolonged => Stage::Followed,
             _ => Stage::Relayed,
         }
+    }
+
+    /// Whether it is pending, and this proxy does not know yet whether another adopts it.
+    pub fn is_undecided(&self) -> bool {
+        self.setting == Setting::Pending && self.listed.is_none()
     }
 
     /// Whether a lock that began on the upstream could be granted again by a proxy without shadows.

@@ -72,6 +72,7 @@ impl Intercept for Interceptor {
         let watched = watched.map(|code| code.resource.clone());
         self.take_lock_code(&name, words, arrived, view).unwrap_or_else(|error| {
             let key = watched.as_ref().map_or(self.known.adopt.key_in(words), |key| key.as_bytes());
+            let error = self.known.qualify(key, error);
             self.adoption.report_refused(Some(view.connection().client()), &name, key, &error);
             Action::Refuse(error)
         })

@@ -86,6 +86,7 @@ pub(super) fn on_primaries(
             Reply::NullArray
         }
         Err(Unserved::Refused(error)) => {
+            let error = adoption.patterns.known().qualify(code.resource.as_bytes(), error);
             adoption.report_refused(None, code.name, code.resource.as_bytes(), &error);
             error.into()
         }

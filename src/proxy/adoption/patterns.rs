@@ -19,6 +19,7 @@ use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{sleep, timeout};
 
 use super::claims::Claim;
+use crate::command::CommandError;
 use crate::limits::{MET_TIME, PEER_INTERVAL, RECONNECT_MAX};
 
 const SHADOWED: &[u8] = b"s";
@@ -71,6 +72,13 @@ impl Known {
     pub(super) fn is_own(&self, key: &[u8]) -> bool {
         let is_in_use = |pattern: &Pattern| pattern.setting() != Setting::Absent && pattern.stage() != Stage::Relayed;
         self.adopt.matches(key) && self.of(key).any(is_in_use)
+    }
+
+    /// Replaces a refusal by a temporary error, while it is unknown whether any proxy adopts `key`.
+    pub(super) fn qualify(&self, key: &[u8], error: CommandError) -> CommandError {
+        let is_undecided = |pattern: &Pattern| pattern.usage.lock().is_undecided();
+        let may_be_relayed = self.adopt.matches(key) && self.of(key).all(is_undecided);
+        if may_be_relayed && error.remedy().is_some() { CommandError::AdoptedUndecided } else { error }
     }
 
     pub(super) fn note_met(&self, key: &[u8]) {
@@ -220,7 +228,7 @@ impl Patterns {
         primaries.list_patterns(&entries, self.locks.coordinator().wall_clock_ms()?, life).await
     }
 
-    pub(super) fn learn(&self, listing: &BTreeSet<Bytes>) {
+    fn learn(&self, listing: &BTreeSet<Bytes>) {
         let known = self.known();
         let mut patterns = known.patterns.clone();
         for entry in listing.iter().filter(|entry| entry.starts_with(SHADOWED)) {

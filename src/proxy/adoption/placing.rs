@@ -199,6 +199,7 @@ impl<'a> Run<'a> {
             }
             Err(Unguarded::Unavailable(reply)) => Err(reply),
             Err(Unguarded::Denied(error)) => {
+                let error = self.known.qualify(self.key(), error);
                 self.adoption.report_refused(None, "eval", self.key(), &error);
                 Err(error.into())
             }
@@ -298,6 +299,7 @@ impl<'a> Run<'a> {
             Some(database) => CommandError::AdoptedDatabase { key: shown(self.key()), database },
             None => CommandError::AdoptedNoExpiry(shown(self.key())),
         };
+        let error = self.known.qualify(self.key(), error);
         self.adoption.report_refused(None, self.code.name, self.key(), &error);
         error.into()
     }

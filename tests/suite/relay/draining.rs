@@ -388,23 +388,3 @@ async fn eof_arrives_with_the_reply_to_quit() {
         assert!(client.has_ended());
     }
 }
-
-/// A pool's connection that has been idle for a while is the next to be used.
-#[apply(simulated)]
-async fn a_client_with_a_steady_pace_is_closed_with_a_reply() {
-    let (_upstream, proxy) = upstream_and_proxy(Kind::any(), 40_000).await;
-    let mut pooled = proxy.connect().await;
-    let pause = || tokio::time::sleep(Duration::from_millis(700));
-    assert_eq!(pooled.call(&["INCR", "count"]).await, Value::Integer(1));
-    pause().await;
-    for count in 2..10 {
-        assert_eq!(pooled.call(&["INCR", "count"]).await, Value::Integer(count));
-    }
-
-    proxy.terminate();
-    pause().await;
-    assert_eq!(pooled.call(&["INCR", "count"]).await, Value::Integer(10));
-    pooled.expect_eof().await;
-    drop(pooled);
-    ended(&proxy).await;
-}

@@ -168,6 +168,8 @@ impl UpstreamRelay {
     pub(super) fn connect_and_send_deferred(&mut self, connection: &Connection) {
         match self.connection {
             UpstreamConnection::Lost { .. } => self.deferred.clear(),
+            // A new connection would be discarded until `upstream_ended` has handled the failover.
+            UpstreamConnection::Closed if self.lines.is_retired() => {}
             UpstreamConnection::Closed if self.down.is_some() => self.deferred.clear(),
             UpstreamConnection::Closed => self.open(connection, Probe::Skip),
             _ => self.send_deferred(),

@@ -15,6 +15,7 @@ import java.util.concurrent.atomic.AtomicLong;
 import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
 import org.redisson.client.RedisException;
+import org.redisson.client.RedisResponseTimeoutException;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 
@@ -24,7 +25,8 @@ import org.springframework.boot.autoconfigure.SpringBootApplication;
  *
  * <p>On its standard input, {@code add N} queues increments, {@code begin} starts one that lasts
  * until {@code finish}, and {@code done} asks how many it has completed. {@code lead} tries
- * to take a second lock until {@code resign}, and {@code failures} asks for the number of exceptions.
+ * to take a second lock until {@code resign}, and {@code timeouts} and {@code failures} ask
+ * for the numbers of unanswered requests and of other exceptions.
  */
 @SpringBootApplication
 public class Counter {
@@ -34,6 +36,7 @@ public class Counter {
   private final Semaphore begun = new Semaphore(0);
   private final Semaphore finished = new Semaphore(0);
   private final AtomicLong failures = new AtomicLong();
+  private final AtomicLong timeouts = new AtomicLong();
   private final RLock lock;
   private final RLock leadership;
 
@@ -71,6 +74,9 @@ public class Counter {
       case "resign" -> release(leadership);
       case "failures" -> {
         return failures;
+      }
+      case "timeouts" -> {
+        return timeouts;
       }
       default -> {}
     }
@@ -115,6 +121,6 @@ public class Counter {
 
   private void count(RuntimeException failure) {
     System.err.println(failure);
-    failures.incrementAndGet();
+    (failure instanceof RedisResponseTimeoutException ? timeouts : failures).incrementAndGet();
   }
 }

@@ -45,11 +45,18 @@ pub(crate) async fn check(program: &Program, patience: Duration) -> Result<Strin
         let mut operator = Operator::start(options, &upstream).await;
 
         operator.adopt(&mut proxied, PENDING).await?;
+
+        // Redisson loses a request that it writes to a closing connection, so only a proxy's restart may cause a timeout.
+        let timeouts = proxied.timeouts().await?;
         fail_primaries(&mut proxied, &mut primaries, &operator.proxies).await?;
+        (proxied.timeouts().await? == timeouts).then_some(()).ok_or("a call has timed out without a restart")?;
+
         operator.roll_back(&mut proxied, PENDING).await?;
         let lost = proxied.lost_updates().await?;
         (lost == 0).then_some(()).ok_or(format!("{lost} updates were lost through the proxies"))?;
-        let summary = format!("{}: none of {} updates lost", proxied.drivers[0].title(), proxied.ordered);
+        let timeouts = proxied.timeouts().await?;
+        let (title, updates) = (proxied.drivers[0].title(), proxied.ordered);
+        let summary = format!("{title}: none of {updates} updates lost, {timeouts} timeouts at restarts");
         for instance in 0..2 {
             proxied.expect(instance, "failures", "0").await.map_err(|what| format!("{summary}, but {what}"))?;
         }
@@ -151,6 +158,20 @@ impl Instances {
             .ok_or(format!("instance {instance}, {order}: {answer}, instead of {expected}"))
     }
 
+    async fn timeouts(&mut self) -> Result<u64, String> {
+        self.settle(self.patience).await?;
+        self.total("timeouts").await
+    }
+
+    /// Returns the sum of both instances' answers to `order`.
+    async fn total(&mut self, order: &str) -> Result<u64, String> {
+        let mut total = 0;
+        for driver in &mut self.drivers {
+            total += driver.order(order).await?.parse::<u64>().map_err(|error| error.to_string())?;
+        }
+        Ok(total)
+    }
+
     async fn add(&mut self, instances: &[usize]) -> Result<(), String> {
         for &instance in instances {
             self.drivers[instance].order(&format!("add {INCREMENTS}")).await?;
@@ -167,10 +188,7 @@ impl Instances {
     async fn reach(&mut self, goal: u64, limit: Duration) -> Result<(), String> {
         let began = Instant::now();
         loop {
-            let mut done = 0;
-            for driver in &mut self.drivers {
-                done += driver.order("done").await?.parse::<u64>().map_err(|error| error.to_string())?;
-            }
+            let done = self.total("done").await?;
             if done >= goal {
                 return Ok(());
             } else if began.elapsed() > limit {

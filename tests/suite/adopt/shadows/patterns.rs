@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use support::{Cluster, Feature, Fleet, Kind, Proxy, ProxyOptions, Value};
+use support::{Cluster, Feature, Fleet, Kind, Proxy, ProxyOptions, Value, eventually};
 
 use super::{adopting, lacking, takes_directly, transaction, vanishes};
 use crate::adopt::hashes::{ENTER, LEAVE};
@@ -138,4 +138,25 @@ async fn a_proxy_relays_although_no_primary_answers() {
 
     let proxy = Proxy::start(PROXY, lacking(&fleet)).await;
     assert_eq!(proxy.command(&["SET", "data", "text"]).await, Value::ok());
+}
+
+#[apply(simulated)]
+async fn a_pending_proxy_refuses_nothing_for_good_until_a_quorum_has_answered() {
+    let mut fleet = Fleet::start(Kind::any(), 4).await;
+    fleet[0].kill();
+    fleet[1].kill();
+    let proxy = Proxy::start(PROXY, lacking(&fleet).set("adopt_pending", "lock:*")).await;
+    let commands =
+        [&["SET", "lock:a", "me", "NX", "EX", "50"][..], &["SET", "lock:b", "me", "NX"], &["INCRBY", "lock:c", "1"]];
+    for command in commands {
+        let reply = proxy.command(command).await;
+        assert!(reply.is_error_with("TRYAGAIN"), "{command:?}: {reply:?}");
+    }
+
+    fleet[0].restart().await;
+    fleet[1].restart().await;
+    for command in commands.into_iter().rev() {
+        eventually(async || !proxy.command(command).await.is_error(), "the command to be relayed").await;
+        assert!(fleet[3].exists(command[1]).await, "{command:?}");
+    }
 }
