@@ -118,11 +118,14 @@ func (p *pass) outage() {
 	key := p.prefix + "job"
 	lockAndRelease := func() { release(client, key, lock(client, key, "OWNER", "worker-7", "TAKEOVER")) }
 
+	adopted := p.prefix + "adopted:job"
+	expect("an adopted lock", must(client.SetNX(ctx, adopted, "me", 30*time.Second).Result()), true)
 	lockAndRelease()
 	for range 2 {
 		err := client.Set(ctx, p.prefix+"n", 1, 0).Err()
 		expect(fmt.Sprint("SET without upstream: ", err), redis.HasErrorPrefix(err, "UPSTREAMDOWN"), true)
 		lockAndRelease()
+		expect("its renewal", must(client.PExpire(ctx, adopted, 30*time.Second).Result()), true)
 		turn("up")
 		for redis.HasErrorPrefix(client.Set(ctx, p.prefix+"n", 1, 0).Err(), "UPSTREAMDOWN") {
 			time.Sleep(time.Millisecond)
@@ -132,4 +135,5 @@ func (p *pass) outage() {
 		lockAndRelease()
 		turn("down")
 	}
+	expect("its release", must(client.Del(ctx, adopted).Result()), int64(1))
 }

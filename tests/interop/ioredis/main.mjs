@@ -126,7 +126,7 @@ async function check(label, Redis, Command, options, { protocol, noauth }) {
   ok(8, 'a blocking command');
 
   // 9. An adopted lock without shadows. With a database selected, the outage disconnects the holder.
-  const take = (client, name, value) => client.set(key(`outage:${name}`), value, 'PX', ttl, 'NX');
+  const take = (client, name, value) => client.set(key(`adopted:${name}`), value, 'PX', ttl, 'NX');
   const renew = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('pexpire', KEYS[1], ARGV[2])";
   await turnUpstream('up');
   const holder = connect(outagePort, { db: 1 }).on('error', () => {});
@@ -135,10 +135,10 @@ async function check(label, Redis, Command, options, { protocol, noauth }) {
   const reconnected = new Promise((resolve) => holder.once('ready', resolve));
   await turnUpstream('down');
   await reconnected;
-  assert.equal(await holder.eval(renew, 1, key('outage:held'), 'me', ttl), 1);
+  assert.equal(await holder.eval(renew, 1, key('adopted:held'), 'me', ttl), 1);
   const newcomer = connect(outagePort, { db: 1 });
   assert.deepEqual([await take(newcomer, 'held', 'you'), await take(newcomer, 'free', 'you')], [null, 'OK']);
-  assert.equal(await holder.del(key('outage:held')), 1);
+  assert.equal(await holder.del(key('adopted:held')), 1);
   ok(9, 'an upstream outage');
 
   // The offline queue again: a command that is sent just after a disconnect runs on the next connection.

@@ -243,6 +243,7 @@ abstract class Interop<C extends AutoCloseable> {
 
   private void outlivesTheUpstream() throws Exception {
     try (C client = open(port("OUTAGE_PORT"), null)) {
+      call(client, "SET", key("adopted:job"), "me", "NX", "PX", TTL);
       lockAndUnlock(client, key("down"));
       fails("UPSTREAMDOWN", () -> call(client, "GET", key("text")));
       upstream("up");
@@ -253,6 +254,8 @@ abstract class Interop<C extends AutoCloseable> {
       // connection.
       await("UPSTREAMDOWN", () -> isUpstreamDown(client));
       lockAndUnlock(client, key("down"));
+      equal(1L, call(client, "PEXPIRE", key("adopted:job"), TTL));
+      equal(1L, call(client, "DEL", key("adopted:job")));
     }
   }
 

@@ -51,12 +51,10 @@ impl Stage {
     /// together with the program's environment variables.
     pub(crate) async fn of_one_program(&self, name: &str) -> OwnStage {
         let upstream = Relay::start(self.upstream.address());
-        let mut options = options(&self.primaries, &upstream.address());
-        if name == "ioredis" {
-            // Only a proxy without shadows answers its ready check during an outage.
-            options =
-                options.set_all(&[("adopt", "*:outage:*"), ("adopt_shadows", "false"), ("upstream_down", "auto")]);
-        }
+        // The programs use different databases, which cannot share a pattern.
+        let pattern = format!("{name}:*adopted:*");
+        let options = options(&self.primaries, &upstream.address());
+        let options = options.set_all(&[("adopt", &pattern), ("adopt_shadows", "false"), ("upstream_down", "auto")]);
         let proxy = Proxy::start(binary(), options).await;
         // Locks work during an outage only if the upstream is known to need no password, which a lock command
         // determines.

@@ -115,6 +115,8 @@ def locks_through_an_outage(protocol, key):
             expect_error(error, redis.ResponseError, "UPSTREAMDOWN ")
             return False
 
+    adopted = client.lock(key("adopted:job"), timeout=TTL / 1000, blocking=False)
+    expect(adopted.acquire(), True, "an adopted lock")
     locks_by_owner()
     expect(upstream_answers(), False, "SET without an upstream")
     switch_upstream("up")
@@ -124,3 +126,5 @@ def locks_through_an_outage(protocol, key):
     switch_upstream("down")
     eventually(lambda: not upstream_answers(), "no SET without an upstream")
     locks_by_owner()
+    expect(adopted.reacquire(), True, "its renewal")
+    adopted.release()

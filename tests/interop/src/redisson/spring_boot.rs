@@ -15,6 +15,9 @@ use crate::{Failure, stage};
 
 const PENDING: &str = "adopt_pending: ['lock:*']\n";
 
+/// How often a proxy restarts during the move and back.
+const RESTARTS: u64 = 10;
+
 /// How many increments an instance makes in each phase.
 const INCREMENTS: u64 = 40;
 
@@ -57,6 +60,7 @@ pub(crate) async fn check(program: &Program, patience: Duration) -> Result<Strin
         let timeouts = proxied.timeouts().await?;
         let (title, updates) = (proxied.drivers[0].title(), proxied.ordered);
         let summary = format!("{title}: none of {updates} updates lost, {timeouts} timeouts at restarts");
+        (timeouts <= RESTARTS).then_some(()).ok_or(&summary)?;
         for instance in 0..2 {
             proxied.expect(instance, "failures", "0").await.map_err(|what| format!("{summary}, but {what}"))?;
         }
