@@ -193,7 +193,7 @@ pub enum CommandError {
     #[error("TRYAGAIN NOQUORUM no primary has told the time yet")]
     AdoptedClock,
     /// A command on a key in `adopt_pending` would be refused if another proxy adopted that key.
-    #[error("TRYAGAIN NOQUORUM no quorum has told yet whether another proxy adopts this pending key")]
+    #[error("TRYAGAIN NOQUORUM no quorum had told yet whether another proxy adopts a pending pattern")]
     AdoptedUndecided,
     /// A command or script gives an adopted lock a ttl above `max_ttl_ms`.
     #[error(

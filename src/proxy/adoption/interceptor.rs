@@ -202,6 +202,9 @@ impl Interceptor {
         match view.state() {
             ConnectionState::Closing => Verdict::Pass,
             _ if !view.can_accept_local() => Verdict::Wait,
+            _ if self.known.patterns.iter().all(|pattern| pattern.may_be_relayed()) => {
+                Verdict::Refuse(CommandError::AdoptedUndecided)
+            }
             _ => self.refuse_unread(head, CommandError::AdoptedTopology, view),
         }
     }

@@ -74,10 +74,10 @@ impl Known {
         self.adopt.matches(key) && self.of(key).any(is_in_use)
     }
 
-    /// Replaces a refusal by a temporary error, while it is unknown whether any proxy adopts `key`.
+    /// Replaces a refusal by a temporary error, unless a proxy is known to adopt `key`. The listing may have been read since the
+    /// command arrived.
     pub(super) fn qualify(&self, key: &[u8], error: CommandError) -> CommandError {
-        let is_undecided = |pattern: &Pattern| pattern.usage.lock().is_undecided();
-        let may_be_relayed = self.adopt.matches(key) && self.of(key).all(is_undecided);
+        let may_be_relayed = self.adopt.matches(key) && self.of(key).all(Pattern::may_be_relayed);
         if may_be_relayed && error.remedy().is_some() { CommandError::AdoptedUndecided } else { error }
     }
 
@@ -99,6 +99,11 @@ impl Pattern {
 
     pub(super) fn stage(&self) -> Stage {
         self.usage.lock().stage()
+    }
+
+    pub(super) fn may_be_relayed(&self) -> bool {
+        let usage = self.usage.lock();
+        usage.is_undecided() || usage.stage() == Stage::Relayed
     }
 
     pub(super) fn setting(&self) -> Setting {

@@ -148,7 +148,7 @@ async fn a_pending_proxy_refuses_nothing_for_good_until_a_quorum_has_answered() 
     let proxy = Proxy::start(PROXY, lacking(&fleet).set("adopt_pending", "lock:*")).await;
     let commands =
         [&["SET", "lock:a", "me", "NX", "EX", "50"][..], &["SET", "lock:b", "me", "NX"], &["INCRBY", "lock:c", "1"]];
-    for command in commands {
+    for command in commands.into_iter().chain([&["CLUSTER", "SLOTS"][..]]) {
         let reply = proxy.command(command).await;
         assert!(reply.is_error_with("TRYAGAIN"), "{command:?}: {reply:?}");
     }
@@ -156,7 +156,8 @@ async fn a_pending_proxy_refuses_nothing_for_good_until_a_quorum_has_answered() 
     fleet[0].restart().await;
     fleet[1].restart().await;
     for command in commands.into_iter().rev() {
-        eventually(async || !proxy.command(command).await.is_error(), "the command to be relayed").await;
+        let is_decided = async || !proxy.command(command).await.is_error_with("TRYAGAIN");
+        eventually(is_decided, "the command to be relayed").await;
         assert!(fleet[3].exists(command[1]).await, "{command:?}");
     }
 }
