@@ -54,7 +54,7 @@ impl Stage {
         // The programs use different databases, which cannot share a pattern.
         let pattern = format!("{name}:*adopted:*");
         let options = options(&self.primaries, &upstream.address());
-        let options = options.set_all(&[("adopt", &pattern), ("adopt_shadows", "false"), ("upstream_down", "auto")]);
+        let options = options.set_all(&[("adopt", &*pattern), ("adopt_shadows", "false"), ("upstream_down", "auto")]);
         let proxy = Proxy::start(binary(), options).await;
         // Locks work during an outage only if the upstream is known to need no password, which a lock command
         // determines.
