@@ -71,7 +71,11 @@ impl Intercept for Interceptor {
         let watched = self.transaction.as_ref().and_then(|transaction| transaction.watched());
         let watched = watched.map(|code| code.resource.clone());
         self.take_lock_code(&name, words, arrived, view).unwrap_or_else(|error| {
-            let key = watched.as_ref().map_or(self.known.adopt.key_in(words), |key| key.as_bytes());
+            let first = watched.as_ref().map_or(self.known.adopt.key_in(words), |key| key.as_bytes());
+            // A pending key may precede the one for which the request is refused.
+            let mut keys = std::iter::once(first).chain(words.iter().skip(1).map(Bytes::as_ref));
+            let key = keys.find(|key| self.known.stage_of(key) != Stage::Relayed).unwrap_or(first);
+
             let error = self.known.qualify(key, error);
             self.adoption.report_refused(Some(view.connection().client()), &name, key, &error);
             Action::Refuse(error)

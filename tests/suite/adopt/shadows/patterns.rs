@@ -161,3 +161,14 @@ async fn a_pending_proxy_refuses_nothing_for_good_until_a_quorum_has_answered() 
         assert!(fleet[3].exists(command[1]).await, "{command:?}");
     }
 }
+
+#[apply(simulated)]
+async fn a_pending_key_does_not_hide_the_refusal_of_an_adopted_one() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet).set("adopt_pending", "job:*")).await;
+    for [first, second] in [["job:a", "lock:b"], ["lock:b", "job:a"]] {
+        let reply = proxy.command(&["MSET", first, "1", second, "2"]).await;
+        assert!(reply.is_error_with("REFUSED"), "{first}: {reply:?}");
+    }
+    assert_eq!(proxy.counter("adopted_refused").await, 2);
+}
