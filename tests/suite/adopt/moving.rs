@@ -192,7 +192,8 @@ async fn a_lock_that_begins_on_the_upstream_is_answered_as_there() {
     for (options, sharing, version) in ways.into_iter().flatten() {
         let proxy = start(options.set("upstream_sharing", sharing)).await;
         let mut outcomes = Vec::new();
-        for mut client in [fleet[3].connect().await, proxy.connect().await] {
+        // A Dragonfly with several threads may reorder a pipeline, so only the proxy gets one.
+        for (mut client, pipelines) in [(fleet[3].connect().await, false), (proxy.connect().await, true)] {
             client.call(&["HELLO", version]).await;
             let expand = |word| match word {
                 "K" => "lock:k",
@@ -201,10 +202,12 @@ async fn a_lock_that_begins_on_the_upstream_is_answered_as_there() {
                 "LEAVE" => LEAVE,
                 word => word,
             };
+            let mut replies = Vec::new();
             for step in STEPS.split(';') {
                 client.send(&step.split_whitespace().map(expand).collect::<Vec<_>>()).await;
+                replies.extend(client.read_replies(usize::from(!pipelines)).await);
             }
-            let replies = client.read_replies(STEPS.split(';').count()).await;
+            replies.extend(client.read_replies(STEPS.split(';').count() - replies.len()).await);
             // Servers differ in the null of an aborted transaction.
             outcomes.push(replies.into_iter().map(|it| Some(it).filter(|it| !it.is_null())).collect::<Vec<_>>());
         }

@@ -71,6 +71,11 @@ async fn locks_are_renewed_and_released_while_the_upstream_is_full() {
         for [string, hash] in [["lock:a", "lock:h"], ["lock:b", "lock:i"]] {
             assert_eq!(client.call(&["SET", string, "me", "NX", "PX", "20000"]).await, Value::ok());
             assert!(client.call(&["EVAL", ENTER, "1", hash, "me", "20000"]).await.is_null());
+
+            // A full Dragonfly would keep the take's entry, which is replaced after the reply.
+            for key in [string, hash] {
+                eventually(async || fleet[3].pttl(key).await < 50_000, "the grant's entry").await;
+            }
         }
 
         fleet[3].config_set("maxmemory", "1").await;
