@@ -100,8 +100,8 @@ pub(super) async fn discard(socket: &mut Socket) -> io::Result<()> {
 /// checks the time of the last activity and sleeps for the remainder.
 ///
 /// During a drain, a client with nothing to finish is closed with its next reply, or after `DRAIN_QUIET`. So is a blocked
-/// one. A client with a session lock or a transaction is closed when it is idle, or near the end of the drain. So no client is cut off in the
-/// middle of a reply.
+/// one. A client with a session lock or a transaction is closed when it is idle, or near the end of the drain.
+/// So no client is cut off in the middle of a reply.
 ///
 /// The holders of plain locks may release and renew them for a fixed time, and are then closed together. One that was
 /// closed earlier could not renew until the others had let the next process start.
