@@ -355,7 +355,7 @@ impl Membership {
 
     /// The length of a quarantine, counted from when the data loss was first seen. A refill ends it earlier.
     pub fn quarantine(&self) -> Duration {
-        self.bounds().quarantine(self.longest()) + self.bounds().outlast(self.rules.confirmation)
+        self.bounds().quarantine(self.largest_max_ttl()) + self.bounds().outlast(self.rules.confirmation)
     }
 
     fn bounds(&self) -> SafetyBounds {

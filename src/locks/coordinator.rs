@@ -235,12 +235,12 @@ impl Coordinator {
 
     fn lease_rules(&self) -> LeaseRules {
         let SessionRules { max_lifetime, client_silence, .. } = self.rules.sessions;
-        LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest() }
+        LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest_short_record() }
     }
 
-    /// Returns the maximum lifetime of a lock record that is not renewed. A release retries its deletes on unreachable
-    /// primaries for this long.
-    pub(crate) fn longest(&self) -> Duration {
+    /// Returns the maximum lifetime of a record that is written with a ttl of up to `max_ttl_ms`. A release retries its
+    /// deletes on unreachable primaries for this long.
+    pub(crate) fn longest_short_record(&self) -> Duration {
         Duration::from_millis(self.longest_ms.load(Ordering::Acquire))
     }
 

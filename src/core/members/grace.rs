@@ -47,7 +47,7 @@ pub struct Grace {
     pub epoch: Epoch,
     pub reason: QuarantineReason,
     pub left: Duration,
-    /// The whole length of a quarantine, which no validity exceeds.
+    /// The whole length of a quarantine, which no reclaim's validity exceeds.
     pub quarantine: Duration,
     /// Whether the member's records are its own latest, so that a reclaim must not replace them.
     pub is_intact: bool,

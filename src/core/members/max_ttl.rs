@@ -103,14 +103,14 @@ impl Membership {
         Some(Excess { stored, configured, is_lowering, left: self.longer_locks_end().since(now) })
     }
 
-    /// Returns the longest ttl that a lock may have, which determines the length of a quarantine.
-    pub(super) fn longest(&self) -> Ttl {
+    /// Returns the `max_ttl` that determines the length of a quarantine.
+    pub(super) fn largest_max_ttl(&self) -> Ttl {
         self.explicit_max_ttl.max(self.stored_max_ttl).unwrap_or(self.rules.max_ttl)
     }
 
     /// Returns the limit for a new marker, so that a data loss does not cancel a lowering.
     pub(super) fn pending_limit(&self) -> Option<Ttl> {
-        self.markers().filter_map(|marker| marker.lowered_to).max().filter(|limit| *limit < self.longest())
+        self.markers().filter_map(|marker| marker.lowered_to).max().filter(|limit| *limit < self.largest_max_ttl())
     }
 
     /// While all members vote, their markers cover every lock, and higher values from before a lowering can be forgotten.

@@ -33,7 +33,7 @@ pub struct RefillOrder {
     pub since: Moment,
     /// The current members.
     pub members: Members,
-    /// The length of a quarantine. No lock is granted for longer.
+    /// The length of a quarantine.
     pub quarantine: Duration,
     /// The sources, each with its marker: the members that are connected, may vote, and have stored the target's new
     /// incarnation.

@@ -62,7 +62,7 @@ impl Membership {
         let forgot = Marker {
             set: Arc::clone(&self.rules.set),
             total: 0,
-            max_ttl: self.longest(),
+            max_ttl: self.largest_max_ttl(),
             lowered_to: self.pending_limit(),
             run: Arc::clone(run),
             epoch,
@@ -188,7 +188,7 @@ impl Membership {
             }
 
             // The proxy that marked the loss may have missed a raise, and would end the quarantine too early.
-            (_, Some(marker)) if marker.max_ttl < self.longest() => Some((forgot, now)),
+            (_, Some(marker)) if marker.max_ttl < self.largest_max_ttl() => Some((forgot, now)),
             (_, Some(marker)) => {
                 Some((Marker { state: MarkerState::Sound, ..marker.clone() }, self.quarantine_end(peer, now)?))
             }

@@ -50,7 +50,7 @@ impl AdoptedLocks {
             WriteRound::Take(round) => Some(round),
             WriteRound::Accept(_) | WriteRound::Replace(_) => None,
         });
-        Ending { resource, latest, left: left.unwrap_or(self.coordinator.longest()), tombstone, take }
+        Ending { resource, latest, left: left.unwrap_or(self.coordinator.longest_short_record()), tombstone, take }
     }
 
     /// Runs Paxos phase 2 for a release in one round trip instead of two: a primary accepts it by deleting its record, if

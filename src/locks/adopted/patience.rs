@@ -319,7 +319,7 @@ impl Execution<'_> {
 
         match self.patience.ttl {
             Some(ttl) if is_last_write && self.targets().next().is_some() => ttl,
-            _ => self.coordinator.longest(),
+            _ => self.coordinator.longest_short_record(),
         }
     }
 

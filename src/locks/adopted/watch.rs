@@ -137,7 +137,7 @@ impl AdoptedLocks {
         resource: &Resource,
         number: FenceNumber,
     ) -> Result<NodeSet, NoQuorum> {
-        self.raise_counter_for(counter, resource, number, self.coordinator.longest()).await
+        self.raise_counter_for(counter, resource, number, self.coordinator.longest_short_record()).await
     }
 
     pub(super) async fn raise_counter_for(

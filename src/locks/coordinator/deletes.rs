@@ -91,7 +91,7 @@ impl Coordinator {
             reason: DeleteReason::Requested,
             tombstone: None,
             // Until every record requested so far must have expired.
-            retry_for: self.longest(),
+            retry_for: self.longest_short_record(),
             timeout: self.rules.node_timeout,
             wake: WakeWaiters::Yes,
         }
@@ -188,7 +188,7 @@ impl Coordinator {
         let release = operation::Release {
             resource: resource.clone(),
             token: token.clone(),
-            until: self.clock.now().after(self.longest()),
+            until: self.clock.now().after(self.longest_short_record()),
             notice: None,
             successor: Some(Box::new(successor)),
             tombstone: None,
@@ -208,7 +208,7 @@ impl Coordinator {
         self.before_delete(resource, token, reason);
         let now = self.clock.now();
         // Retry until every record requested so far must have expired.
-        let until = now.after(self.longest());
+        let until = now.after(self.longest_short_record());
         let notice = if wake == WakeWaiters::Yes { self.release_notice(resource) } else { None };
         for id in targets {
             let resource = resource.clone();

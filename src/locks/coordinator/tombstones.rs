@@ -59,7 +59,7 @@ impl Count for AnyTombstone {
 impl Coordinator {
     /// Returns a ttl that outlasts every record of a grant. `left` is their remaining time, if it is the same for all.
     pub(crate) fn tombstone_ttl(&self, left: Option<Duration>) -> Ttl {
-        let life = self.rules.bounds().outlast(left.unwrap_or(self.longest())) + TOMBSTONE_MARGIN;
+        let life = self.rules.bounds().outlast(left.unwrap_or(self.longest_short_record())) + TOMBSTONE_MARGIN;
         Ttl::clamped(life.as_millis().try_into().unwrap_or(u64::MAX))
     }
 

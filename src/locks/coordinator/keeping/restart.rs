@@ -128,7 +128,7 @@ impl Uneven {
     /// Whether the record is a stray, or outlasts its lock by more than a copy does.
     fn is_leftover(&self, found: &RepairTally) -> bool {
         let coordinator = &self.lock.coordinator;
-        let of_copies = COPIES * coordinator.rules.bounds().drift.during(coordinator.longest());
+        let of_copies = COPIES * coordinator.rules.bounds().drift.during(coordinator.longest_short_record());
         let lefts = found.longest().zip(found.stray_in());
         lefts.is_some_and(|(longest, lock_left)| lock_left.is_zero() || outlasts_lock(longest, lock_left + of_copies))
     }

@@ -187,7 +187,7 @@ impl Repairable {
 
     /// Writes tombstones on the members that lacked the record. Returns whether a quorum has one, and still lacks it.
     async fn bar(&self, found: &RepairTally) -> bool {
-        let left = found.longest().map(|left| left.min(self.coordinator.longest()));
+        let left = found.longest().map(|left| left.min(self.coordinator.longest_short_record()));
         let life_ms = self.coordinator.tombstone_ttl(left).as_millis().cast_signed();
 
         let barred = self.ask(found.lacking(), RepairStep::Bar { life_ms }, 0).await;
