@@ -102,9 +102,12 @@ primaries: # addresses, 1 to 9 of them
 # Prefix of every key that the proxy stores on the primaries. Clients never see it.
 #key_prefix: "" # text, at most 256 bytes
 
-# Maximum ttl that a client may request. It also sets the length of a quarantine. If set, it raises the value that the
-# primaries store; the default never does.
+# For how long all locks pause after a majority's data loss. A lock with a longer ttl pauses for that ttl. If set, it
+# raises the value that the primaries store; the default never does.
 #max_ttl_ms: 60000 # milliseconds, 1000 to 86400000
+
+# Maximum ttl that a client may request.
+#max_long_ttl_ms: 2678400000 # milliseconds, 1000 to 2678400000
 
 # Maximum WAIT time that a client may request.
 #max_wait_ms: 3600000 # milliseconds, 0 to 86400000

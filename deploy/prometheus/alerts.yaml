@@ -39,6 +39,16 @@ groups:
           summary: "No lock can be taken through {{ $labels.instance }}"
           description: "Too few primaries vote. /ready at this address says which do not, and why."
 
+      - alert: RedlockProxyYoungSet
+        expr: redlock_proxy_young_seconds > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The longest locks are refused at {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+          description: >-
+            The primaries are new, or a majority has lost its data. Long locks may have been lost, and shorter requests can
+            get them. If none is still held, run `redlock-proxy primaries begin --now`.
+
       # Longer than a quarantine, which lasts up to max_ttl_ms. Raise `for` if that is over five minutes.
       - alert: RedlockProxyPrimaryDoesNotVote
         expr: redlock_proxy_primary_state{state="up"} == 0

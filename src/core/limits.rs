@@ -88,9 +88,16 @@ pub const SET_NAME_BYTES: usize = 64;
 pub const MEMBER_NAME_BYTES: usize = 300;
 /// Range of the setting `max_ttl_ms`.
 pub const MAX_TTL_MS: RangeInclusive<u64> = 1_000..=86_400_000;
-/// Maximum lifetime of any lock record, in milliseconds. The worst case is an adopted lock: the maximum ttl plus the
-/// time allowed for acquiring it, doubled for the maximum drift factor of one half.
-pub const RECORD_MS: u64 = 2 * (*MAX_TTL_MS.end() + *NODE_TIMEOUT_MS.end() + DRIFT_MARGIN_MS);
+/// Range of the setting `max_long_ttl_ms`, whose default is the maximum: 31 days.
+pub const MAX_LONG_TTL_MS: RangeInclusive<u64> = 1_000..=31 * 86_400_000;
+/// Maximum lifetime of any lock record, in milliseconds. A day covers an adopted lock's margins, and a clock that was set back.
+pub const RECORD_MS: u64 = *MAX_LONG_TTL_MS.end() + 86_400_000;
+/// The longest time for whose drift an adopted lock or a copy gets an allowance, so that it ends within seconds of its ttl.
+pub const DRIFT_SPAN: Duration = Duration::from_secs(300);
+/// A renewal of a longer ttl is retried as often as one of this.
+pub const RENEWAL_RETRY_TTL: Duration = Duration::from_secs(60);
+/// How long other proxies get to refute a majority's large clock step, before its members become young.
+pub const STEP_REFUTATION_TIME: Duration = Duration::from_secs(10);
 /// Range of the setting `node_timeout_ms`.
 pub const NODE_TIMEOUT_MS: RangeInclusive<u64> = 1..=60_000;
 /// The shortest pause in the replies to renewals that counts as a jump in latency. The congestion window keeps queueing

@@ -12,8 +12,8 @@
 //!
 //! A primary that restarts, is flushed, was a replica or has a clock step may have lost locks that are still held, and
 //! could grant them again. The loss shows in its [`Marker`] or its clock. The primary is marked `forgot` under a new
-//! epoch, and is *quarantined* until it has been [refilled](RefillOrder) or every lock that it may have lost has
-//! expired. If the loss was a failover, the old server may still be running; `failover` keeps it from voting. `wait`
+//! epoch, and is *quarantined* until it has been [refilled](RefillOrder) or every short lock that it may have lost has
+//! expired; `age` covers the long ones. If the loss was a failover, the old server may still be running; `failover` keeps it from voting. `wait`
 //! covers a set whose primaries are all quarantined, as those of a new set are, and `grace` lets holders keep their
 //! locks meanwhile. `intact` recognizes restarts that lost nothing, and `clock_steps` the steps that need no quarantine.
 //!
@@ -45,6 +45,7 @@
 //! first to the primary with the lowest run ID, so that all proxies start with the same one. A new set is quarantined,
 //! because uptime does not tell it from one that was flushed.
 
+mod age;
 mod change;
 mod clock_doubts;
 mod clock_steps;
@@ -59,6 +60,7 @@ mod unrecorded;
 mod location;
 mod marker;
 mod max_ttl;
+mod partial_copy;
 mod peer;
 mod reason;
 mod record;
@@ -80,6 +82,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::age::{Maturity, Youth};
 pub use self::change::{BallotNumber, CandidateState, ChangeStep, MemberChange, Obstacle, Outbid, Promise};
 pub use self::clock_doubts::{StepReport, StepSpan};
 pub use self::clock_steps::StoredStep;
@@ -96,6 +99,7 @@ pub use self::incarnations::{Incarnation, Incarnations};
 pub use self::location::{Aliases, Confirmation, Reached};
 pub use self::marker::{Epoch, Marker, MarkerState, is_set_name};
 pub use self::max_ttl::Excess;
+pub use self::partial_copy::PartialCopy;
 use self::peer::KnownPrimary;
 pub use self::reason::{
     BEGIN, BEGIN_NOW, Distrust, EvictionPolicy, NoVoteReason, OtherError, OtherKind, QuarantineReason,
@@ -112,6 +116,7 @@ use crate::lock::{Drift, Moment, NodeId, Quorum, SafetyBounds, Ttl};
 
 /// The configuration settings that determine whether a primary may vote.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent settings")]
 pub struct MemberRules {
     pub set: Arc<str>,
     /// The quorum of the configured primaries, which may differ from the members.
@@ -131,6 +136,8 @@ pub struct MemberRules {
     pub confirmation: Duration,
     /// Whether a member that restarts with a valid [`Seal`] is intact.
     pub trusts_disk: bool,
+    /// Whether this proxy copies records between the members.
+    pub refills: bool,
 }
 
 impl MemberRules {

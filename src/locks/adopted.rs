@@ -788,10 +788,12 @@ impl<'a> Execution<'a> {
 
     /// Returns the Paxos proposal that applies `change` to a held lock. Returns `None` if there is nothing to propose,
     /// or if the change keeps the expiry and no quorum has accepted the latest version yet.
-    fn proposal_for(&self, change: &KeyChange, state: &GrantState) -> Result<Option<Proposal>, CommandError> {
+    fn proposal_for(&self, change: &KeyChange, state: &GrantState) -> Result<Option<Proposal>, Unserved> {
         let (value, asked_ms) = match change {
             KeyChange::Renew(asked_ms) => (Bytes::copy_from_slice(state.latest().value()), Some(*asked_ms)),
-            KeyChange::Overwrite(value, asked_ms) => (Owner::of_value(value).map(|_| value.clone())?, *asked_ms),
+            KeyChange::Overwrite(value, asked_ms) => {
+                (Owner::of_value(value).map(|_| value.clone()).map_err(CommandError::from)?, *asked_ms)
+            }
             KeyChange::Release => return Ok(Some(Proposal::Release)),
             KeyChange::Nothing | KeyChange::Take(..) | KeyChange::Touch => return Ok(None),
         };

@@ -19,6 +19,7 @@ mod client_presence;
 pub(crate) mod deletes;
 mod inspect;
 pub(crate) mod keeping;
+mod long_locks;
 mod notices;
 pub(crate) mod reads;
 mod release;
@@ -63,7 +64,7 @@ use crate::counters::Counters;
 use crate::entropy::Entropy;
 use crate::limits::ATTEMPTS_DEFAULT;
 pub use crate::lock::queue::QueueLimits;
-use crate::lock::{Drift, LeaseRules, Moment, NodeId, Quorum, SafetyBounds, Ttl};
+use crate::lock::{Drift, LeaseRules, NodeId, Quorum, SafetyBounds, Ttl};
 use crate::primary::{Count, LockNode, Operation, SingleRound, Ticket, WallClock};
 use crate::set::LockSet;
 use crate::settings::{LockLimits, SessionConfig};
@@ -229,10 +230,6 @@ impl Coordinator {
         request.ttl.attempt_timeout(timeout, self.rules.drift)
     }
 
-    pub(crate) fn window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {
-        ValidityWindow { started, ttl, drift: self.rules.drift }
-    }
-
     fn lease_rules(&self) -> LeaseRules {
         let SessionRules { max_lifetime, client_silence, .. } = self.rules.sessions;
         LeaseRules { drift: self.rules.drift, max_lifetime, client_silence, longest: self.longest_short_record() }
@@ -244,7 +241,7 @@ impl Coordinator {
         Duration::from_millis(self.longest_ms.load(Ordering::Acquire))
     }
 
-    /// Allows for locks of up to `max_ttl` from now on. The allowance never shrinks, because longer locks may still be
+    /// Allows for short locks of up to `max_ttl` from now on. The allowance never shrinks, because longer locks may still be
     /// held.
     pub fn allow_ttl(&self, max_ttl: Ttl) {
         self.longest_ms.fetch_max(self.rules.longest(max_ttl), Ordering::Release);
@@ -291,18 +288,11 @@ impl Rules {
         SafetyBounds { node_timeout: self.node_timeout, drift: self.drift }
     }
 
-    /// Returns the maximum lifetime in milliseconds of a lock record that is not renewed: `max_ttl` plus the allowance
+    /// Returns the maximum lifetime in milliseconds of a short lock's record that is not renewed: `max_ttl` plus the allowance
     /// for clock drift, or the lifetime of the record of an adopted lock if that is longer.
     fn longest(&self, max_ttl: Ttl) -> u64 {
         let plain = max_ttl.as_millis() + self.drift.of(max_ttl);
-        plain.max(self.longest_adopted_record(max_ttl).as_millis())
-    }
-
-    /// Returns the maximum lifetime of the record of an adopted lock. It exceeds `max_ttl`, because the application
-    /// counts on its whole ttl from the moment of the reply, whereas an RLOCK client is told a shorter validity.
-    pub(crate) fn longest_adopted_record(&self, max_ttl: Ttl) -> Ttl {
-        let taking_ms = u64::try_from(self.bounds().adopted_reply().as_millis()).unwrap_or(u64::MAX);
-        Ttl::from_millis(self.drift.life_for(max_ttl.as_millis(), taking_ms)).unwrap_or(max_ttl)
+        plain.max(self.bounds().longest_short_record(max_ttl).as_millis())
     }
 }
 

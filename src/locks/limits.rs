@@ -211,6 +211,10 @@ pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);
 /// The default of `attempts`, which stands for no limit: a race is settled, however many attempts that takes.
 pub const ATTEMPTS_DEFAULT: u64 = 3;
 
+/// The longest pause before a partial copy, or the evening out of long locks, is tried again.
+pub const PARTIAL_COPY_PAUSE_LONGEST: Duration = Duration::from_secs(600);
+/// How long after a member's return the long locks are evened out.
+pub const EVENING_DELAY: Duration = Duration::from_secs(2);
 /// The shortest pause between periodic rehearsals of a restart.
 pub const REHEARSAL_INTERVAL: Duration = Duration::from_secs(30);
 /// A rehearsal reads every key, so the pause after it is this many times its duration.

@@ -8,6 +8,7 @@ mod key_scan;
 mod listener;
 mod patterns;
 pub mod refill;
+mod returns;
 mod sealing;
 mod view;
 mod waits;
@@ -122,7 +123,7 @@ pub struct PrimarySnapshot {
     pub is_readable: bool,
     /// The most recent error on the connection to this primary, if any.
     pub last_error: Option<LastError>,
-    /// The maximum lock ttl recorded in the marker on this primary; `None` if it has no marker.
+    /// The `max_ttl_ms` recorded in the marker on this primary; `None` if it has no marker.
     pub max_ttl: Option<Ttl>,
     /// The median of the latest round trips, on its slowest link.
     pub round_trip: Duration,
@@ -254,7 +255,7 @@ impl Primaries {
         self.set.quorum()
     }
 
-    /// Returns a shared handle to the longest lock ttl that may currently be granted.
+    /// Returns a shared handle to the limits on ttls.
     pub fn max_ttl_limit(&self) -> MaxTtl {
         self.max_ttl_limit.clone()
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 pub use self::servers::{PrimaryAddress, Upstream};
 use crate::limits::{
     CLOCK_DRIFT_PPM_DEFAULT, CONNECT_TIMEOUT_MS_DEFAULT, KEEPALIVE_IDLE_MS_DEFAULT, KEEPALIVE_INTERVAL_MS_DEFAULT,
-    KEEPALIVE_PROBES_DEFAULT, KEY_BYTES_DEFAULT, MAX_TTL_MS_DEFAULT, MEMBERS_MEMORY_MS_DEFAULT,
+    KEEPALIVE_PROBES_DEFAULT, KEY_BYTES_DEFAULT, MAX_LONG_TTL_MS, MAX_TTL_MS_DEFAULT, MEMBERS_MEMORY_MS_DEFAULT,
     MULTITHREADED_SERVER_LINKS, NODE_TIMEOUT_MS_DEFAULT, OPERATIONS_PER_PRIMARY_DEFAULT, PROBE_INTERVAL_MS_DEFAULT,
     REFILL_WAIT_MS_DEFAULT, REPLY_NESTING_DEFAULT, SET_NAME_DEFAULT, SILENCE_TIMEOUT_MS_DEFAULT,
 };
@@ -30,6 +30,7 @@ pub struct PrimariesConfig {
     pub max_ttl: Ttl,
     /// Whether `max_ttl` may raise the value that the primaries store.
     pub is_max_ttl_explicit: bool,
+    pub max_long_ttl: Ttl,
     pub drift: Drift,
     pub node_timeout: Duration,
     pub silence_timeout: Duration,
@@ -64,6 +65,7 @@ impl PrimariesConfig {
             key_prefix: Bytes::new(),
             max_ttl: Ttl::from_millis(MAX_TTL_MS_DEFAULT)?,
             is_max_ttl_explicit: false,
+            max_long_ttl: Ttl::from_millis(*MAX_LONG_TTL_MS.end())?,
             drift: Drift::from_parts_per_million(CLOCK_DRIFT_PPM_DEFAULT),
             node_timeout: Duration::from_millis(NODE_TIMEOUT_MS_DEFAULT),
             silence_timeout: Duration::from_millis(SILENCE_TIMEOUT_MS_DEFAULT),

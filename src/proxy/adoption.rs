@@ -22,7 +22,7 @@
 //!   If a take on the upstream races with an `RLOCK`, both may be refused.
 //! - A command that returns `TRYAGAIN` takes effect once or not at all, and a release may do so after the reply.
 //! - A lock lasts at least its ttl. Unless the primaries stall, it outlasts that by at most the allowance for clock
-//!   drift, plus 50 ms or three round trips.
+//!   drift in five minutes, plus 50 ms or three round trips.
 //! - Replies of the primaries count until they are 5 s late, and the lock is extended to make up for the delay. Unless
 //!   `max_ttl_ms` is 10 s above the ttl, a delay of over 500 ms may fail the command.
 //! - Without a quorum, a renewal or release is retried for the lock's last ttl if this proxy set it, and otherwise for
@@ -48,9 +48,10 @@
 //!   copied to a primary, it may be 1 % and two round trips too low.
 //! - A script that fails to take a hash lock sees a `PTTL` of 20 to 1,000 ms, so that the waiter soon tries again. Each
 //!   such attempt can take up to 100 ms.
-//! - A shadow may outlast its lock. While a command runs, and after a proxy's crash, its `PTTL` is `max_ttl_ms` plus 10
-//!   s, for which a Redisson waiter that bypasses the proxy may sleep.
-//! - A database keeps a pattern until twice `max_ttl_ms` after its last lock. A lock in another database gets an error
+//! - A shadow may outlast its lock. While a command runs, and after a proxy's crash, its `PTTL` is `max_ttl_ms`, or a longer ttl, plus
+//!   10 s, for which a Redisson waiter that bypasses the proxy may sleep.
+//! - A database keeps a pattern until twice `max_ttl_ms` after its last lock, plus the ttl of a long one.
+//!   A lock in another database gets an error
 //!   while the first holds the same name, and always without shadows.
 //! - With `adopt_shadows: false`, a lock without an expiry is refused.
 //! - Without the upstream's password, its cluster mode is detected only at a client's first `CLUSTER` command.

@@ -171,11 +171,8 @@ impl LockCommand {
 pub struct CommandLimits {
     /// Maximum length of a lock name, in bytes.
     pub key_bytes: usize,
-    /// The maximum ttl that may be granted now. It is below the configured maximum while a raised `max_ttl_ms` has not
-    /// yet been stored on every primary.
+    /// `max_long_ttl_ms`.
     pub max_ttl: Ttl,
-    /// The configured `max_ttl_ms`. A raised value takes effect only once the proxy has stored it on every primary.
-    pub configured_max_ttl: Ttl,
     /// Minimum TTL that leaves any validity after the clock drift allowance, in milliseconds.
     pub smallest_ttl_ms: u64,
     /// Maximum time that a client may wait for a lock.
@@ -186,7 +183,7 @@ impl CommandLimits {
     /// Creates the limits on lock commands' arguments. The minimum ttl is the shortest that leaves any validity after
     /// the clock drift allowance `drift`.
     pub fn new(key_bytes: usize, max_ttl: Ttl, drift: Drift, max_wait: Duration) -> Self {
-        Self { key_bytes, max_ttl, configured_max_ttl: max_ttl, smallest_ttl_ms: drift.smallest_ttl_ms(), max_wait }
+        Self { key_bytes, max_ttl, smallest_ttl_ms: drift.smallest_ttl_ms(), max_wait }
     }
 }
 
@@ -269,15 +266,12 @@ impl<'a> ArgumentCursor<'a> {
     fn ttl(&mut self, limits: &CommandLimits) -> Result<Ttl, CommandError> {
         let millis = integer(self.required()?).ok_or(CommandError::Integer)?;
         let allowed = u64::try_from(millis).ok().filter(|&millis| millis >= limits.smallest_ttl_ms);
-        let allowed =
-            allowed.and_then(Ttl::from_millis).filter(|&ttl| ttl <= limits.configured_max_ttl.max(limits.max_ttl));
+        let allowed = allowed.and_then(Ttl::from_millis).filter(|&ttl| ttl <= limits.max_ttl);
         let command = self.command;
         let smallest_ms = limits.smallest_ttl_ms;
         let largest_ms = limits.max_ttl.as_millis();
-        let configured_ms = limits.configured_max_ttl.as_millis();
         match allowed {
-            Some(ttl) if ttl <= limits.max_ttl => Ok(ttl),
-            Some(_) => Err(CommandError::TtlNotInForce { command, smallest_ms, largest_ms, configured_ms }),
+            Some(ttl) => Ok(ttl),
             None if u64::try_from(millis).is_ok_and(|millis| millis > largest_ms) => {
                 Err(CommandError::TtlTooLong { command, smallest_ms, largest_ms })
             }

@@ -40,7 +40,6 @@ use redlock_net::files::{Reloadable, Watched};
 use redlock_net::tls::{ClientTls, ServerTls};
 pub use redlock_net::{Address, AddressError, Cluster, Endpoint, PasswordFile, Secret, SentinelService, Tcp};
 
-pub(crate) use self::current::CurrentLimits;
 pub use self::error::{Finding, Location, Problems, Warning};
 use self::keys::{Integer, Typed};
 pub use self::keys::{KEYS, Key, Kind, URL_VARIABLE};
@@ -83,7 +82,9 @@ pub struct Config {
     pub quorum: Quorum,
     /// `key_prefix`: the prefix of every key that the proxy stores on the primaries.
     pub key_prefix: Bytes,
-    /// `max_ttl_ms`: the maximum ttl that a client may request.
+    /// `max_long_ttl_ms`: the maximum ttl that a client may request.
+    pub max_long_ttl: Ttl,
+    /// `max_ttl_ms`: the longest ttl that a quarantine outlasts.
     pub max_ttl: Ttl,
     /// Whether the operator has set `max_ttl_ms`. Only then does it raise the value that the primaries store.
     pub is_max_ttl_explicit: bool,
@@ -439,6 +440,7 @@ fn config(values: &mut Values) -> Option<Config> {
         quorum: quorum.or_else(|| Quorum::majority(1))?,
         set_name: values.set_name(),
         key_prefix: Bytes::from(values.key_prefix()),
+        max_long_ttl: Ttl::from_millis(values.integer(&keys::MAX_LONG_TTL_MS))?,
         max_ttl: Ttl::from_millis(values.integer(&keys::MAX_TTL_MS))?,
         is_max_ttl_explicit: values.is_given(&keys::MAX_TTL_MS),
         max_wait: duration(values, &keys::MAX_WAIT_MS),
@@ -754,7 +756,7 @@ pub struct Changes {
 /// Returns whether a reload can change the configuration key `key` without a restart.
 fn is_live(key: &str) -> bool {
     match key {
-        "max_ttl_ms" | "max_wait_ms" | "rbreak" | "log.level" | "log.history" => true,
+        "max_ttl_ms" | "max_long_ttl_ms" | "max_wait_ms" | "rbreak" | "log.level" | "log.history" => true,
         // These size memory or configure connections at startup.
         "limits.operations_per_primary" | "limits.reply_nesting" => false,
         key => key.starts_with("limits.") || key.starts_with("auth."),
@@ -799,11 +801,22 @@ impl Effective {
         // A server that stays configured until a restart may still use a file that the new configuration does not name.
         self.config.password_files.retain(|file| file.strong_count() > 0);
         self.config.password_files.extend(new.config.password_files.iter().cloned());
-        let Config { max_wait, users, password, second_password, allow_anonymous, rbreak, limits, log, .. } =
-            new.config;
+        let Config {
+            max_long_ttl,
+            max_wait,
+            users,
+            password,
+            second_password,
+            allow_anonymous,
+            rbreak,
+            limits,
+            log,
+            ..
+        } = new.config;
         self.config = Config {
             max_ttl,
             is_max_ttl_explicit,
+            max_long_ttl,
             max_wait,
             users,
             password,

@@ -118,8 +118,8 @@ impl Server {
         let upstreams = Upstreams::new(config, &counters).map(|it| Arc::new(it.beside(&coordinator)));
         let adoption = Adoption::new(config, &coordinator, &counters, &primaries.max_ttl_limit(), upstreams.clone());
         let backends = Backends { coordinator, upstreams, interception: Arc::clone(&adoption) as _ };
-        let service = Service::new(config, backends, counters, drain, server_info, primaries.max_ttl_limit(), view)
-            .with_primaries(Arc::clone(&primaries));
+        let service =
+            Service::new(config, backends, counters, drain, server_info, view).with_primaries(Arc::clone(&primaries));
         Started { server: self, service, adoption, primaries, notices }
     }
 }
@@ -178,6 +178,7 @@ impl Started {
         if is_service {
             // Jobs with an older list of primaries would keep forbidding restarts, and be gone before they are found.
             upkeep.spawn(clock.host(Arc::clone(&service.objections).run(Arc::clone(&primaries))));
+            upkeep.spawn(clock.host(Arc::clone(&service.coordinator).keep_long_locks_even(Arc::clone(&primaries))));
             notify_ready();
         }
         let outcome = loop {
@@ -230,6 +231,7 @@ fn replicas(config: &Config, service: &Service) -> Option<Arc<Upstreams>> {
 async fn reload_max_ttl(config: &Config, coordinator: &Coordinator, primaries: &Primaries) {
     // The coordinator must allow for longer locks before any is granted.
     coordinator.allow_ttl(config.max_ttl);
+    primaries.max_ttl_limit().set_long(config.max_long_ttl);
     primaries.set_max_ttl(config.max_ttl, config.is_max_ttl_explicit);
     let _ = timeout(config.connect_timeout, primaries.max_ttl_stored()).await;
     check_max_ttl(config, primaries);

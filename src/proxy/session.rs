@@ -442,12 +442,8 @@ impl Session {
 
     fn take(&mut self, request: Request, now: Moment) {
         self.connection.client().touch(now);
-        let route = router::route(
-            request,
-            self.connection.mode(),
-            self.connection.version(),
-            &self.service.command_limits.get(),
-        );
+        let route =
+            router::route(request, self.connection.mode(), self.connection.version(), &self.service.command_limits);
         self.is_in_handshake = matches!(&route, Route::Local(request) if is_handshake(request.command));
         self.dispatch(route, now);
     }

@@ -13,9 +13,8 @@ use redlock_core::lock::NameError;
 use crate::Reply;
 use crate::limits::{ADOPTED_VALUE_BYTES, KEYS_PER_COMMAND, LISTED_LOCKS, OWNER_BYTES, PERMITS, TOKEN_BYTES};
 
-/// The advice in every error about a ttl above `max_ttl_ms`.
-const RAISE: &str = "renew a shorter lock, or raise max_ttl_ms on all proxies, up to a day. All locks then pause for that long \
-                     if a majority of the primaries loses its data";
+/// The advice in every error about a ttl above `max_long_ttl_ms`.
+const RENEW: &str = "take a shorter lock, and renew it";
 
 /// The advice for lock code on a hash that the proxy refuses.
 pub const HASH_REMEDY: &str =
@@ -77,9 +76,9 @@ pub enum CommandError {
         /// The largest ttl that is allowed.
         largest_ms: u64,
     },
-    /// The ttl exceeds the configured `max_ttl_ms`.
+    /// The ttl exceeds `max_long_ttl_ms`.
     #[error(
-        "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds; {RAISE} \
+        "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds; {RENEW} \
          [MAXTTL {largest_ms}]"
     )]
     TtlTooLong {
@@ -89,23 +88,6 @@ pub enum CommandError {
         smallest_ms: u64,
         /// The largest ttl that is allowed.
         largest_ms: u64,
-    },
-    /// The ttl is within the configured `max_ttl_ms`, but that setting is not in effect yet, because some primary still
-    /// stores a lower maximum.
-    #[error(
-        "ERR invalid expire time in '{command}' command: {smallest_ms} to {largest_ms} milliseconds, until \
-         all primaries have learnt max_ttl_ms={configured_ms}, for which all of them must be connected \
-         [MAXTTL {largest_ms}]"
-    )]
-    TtlNotInForce {
-        /// The command's name, in lower case.
-        command: &'static str,
-        /// The smallest ttl that is allowed.
-        smallest_ms: u64,
-        /// The largest ttl that is currently allowed.
-        largest_ms: u64,
-        /// The configured `max_ttl_ms`, which is not in effect yet.
-        configured_ms: u64,
     },
     /// The name given with `OWNER` is empty or too long.
     #[error("ERR invalid owner: 1 to {OWNER_BYTES} bytes")]
@@ -195,16 +177,18 @@ pub enum CommandError {
     /// A command on a key in `adopt_pending` would be refused if another proxy adopted that key.
     #[error("TRYAGAIN NOQUORUM no quorum had told yet whether another proxy adopts a pending pattern")]
     AdoptedUndecided,
-    /// A command or script gives an adopted lock a ttl above `max_ttl_ms`.
+    /// A command or script gives an adopted lock a ttl above `max_long_ttl_ms`.
     #[error(
-        "REFUSED invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_ttl_ms; \
-         {RAISE}"
+        "REFUSED invalid expire time in '{command}' command: at most {largest_ms} milliseconds, by the proxy's max_long_ttl_ms; \
+         {RENEW}"
     )]
     AdoptedTtl {
         /// The command's name, in lower case.
         command: &'static str,
         /// The largest ttl that is allowed.
         largest_ms: u64,
+        /// The ttl that it asks for.
+        asked_ms: u64,
     },
     /// The request exceeds this many bytes before all its keys have been read. It cannot be relayed, because a later
     /// key might be adopted.
@@ -388,7 +372,7 @@ impl CommandError {
             Self::AdoptedOverwrite(_) => "delete the key and take it with NX, or leave it out of `adopt`",
             Self::AdoptedHolder(_) => "delete the key and take it with NX, or set `adopt_overwrite: true`",
             Self::AdoptedTransaction(..) => "give the lock a transaction of its own, or leave the key out of `adopt`",
-            Self::AdoptedTtl { .. } => "raise `max_ttl_ms`, or ask for a shorter lock",
+            Self::AdoptedTtl { .. } => "ask for a shorter lock, or leave the key out of `adopt`",
             Self::AdoptedValue => "store less in the lock, or leave the key out of `adopt`",
             Self::AdoptedKeysUnseen(_) => "raise `limits.request_bytes`, or split the request",
             Self::AdoptedKeys(_) => "name fewer locks in one command",

@@ -45,8 +45,10 @@ pub(crate) struct Client {
     pub(crate) owner: Option<usize>,
     /// Whether its owner is only a label, without `TAKEOVER`.
     pub(crate) is_label: bool,
-    /// 0 for the longest.
+    /// 0 for `max_ttl_ms`.
     pub(crate) ttl: Ms,
+    /// Whether its ttl may exceed `max_ttl_ms`.
+    pub(crate) is_long: bool,
     pub(crate) wait: Ms,
     /// Whether it repeats a `WAIT` that has timed out, as the packages do.
     pub(crate) waits_again: bool,

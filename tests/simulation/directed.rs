@@ -40,6 +40,7 @@ pub(crate) const ONCE: Client = Client {
     owner: None,
     is_label: false,
     ttl: 0,
+    is_long: false,
     wait: 0,
     waits_again: false,
     nested: 0,

@@ -13,15 +13,18 @@
 //! 3. The quarantine ≥ t + drift(t), where t is `max_ttl_ms` + the time for an adopted lock's reply (under 500 ms),
 //!    and 5 s more with Sentinel or host names (`Membership::quarantine`).
 //! 4. The time from a loss to its grace period ≥ the longest round (5 s) + drift(5 s) (`SafetyBounds::grace_delay`).
-//! 5. A copy's ttl ≥ min(t + drift(t), quarantine), where t is the longest time left on a source (`refill::agreed`).
+//! 5. A copy's ttl ≥ t, the longest time left on a source. Up to 5 minutes, it is also ≥ min(t + drift(t), quarantine)
+//!    (`refill::agreed`).
 //! 6. A grant's delay, and a resuming member's wait, ≥ the clock's gain (`Membership::grant_delay`, `Attempt::resume`).
 //! 7. A repair's wait ≥ twice the longest release that leaves no tombstone (`SafetyBounds::remote_release`).
 //! 8. The wait after a change of the members ≥ `members_memory_ms` + its drift (`SafetyBounds::outlast`).
 //! 9. A tombstone's ttl ≥ the longest time left on a record of its grant + drift + a slow write's margin (10 s) + the
 //!    longest round (`Coordinator::tombstone_ttl`).
 //! 10. A stray's guard + drift < the shortest wait before a refill, 500 ms (`RepairStep::condemn`).
+//! 11. A member's age ≥ t + drift(t), if its vote counts for a long ttl t (`Maturity::wait_for`).
+//! 12. The duration of a round for a long ttl ≤ the quarantine (`Coordinator::window`).
 //!
-//! Only canaries check 6 and 9. Unit tests assert the others.
+//! Only canaries check 6, 9 and 12. Unit tests assert the others.
 
 use core::time::Duration;
 
@@ -101,6 +104,13 @@ impl SafetyBounds {
         self.taken().min(Self::PROMPT.saturating_sub(self.drift.during(Self::PROMPT)))
     }
 
+    /// Returns the longest ttl of a record that a quarantine outlasts. It exceeds `max_ttl`, because an adopted lock's client
+    /// counts on its whole ttl from the moment of the reply.
+    pub fn longest_short_record(self, max_ttl: Ttl) -> Ttl {
+        let taking_ms = u64::try_from(self.adopted_reply().as_millis()).unwrap_or(u64::MAX);
+        Ttl::clamped(self.drift.life_for(max_ttl.as_millis(), taking_ms))
+    }
+
     /// How long after a loss a grace period may begin: until no [round](Self::ROUND) of any proxy counts a lost vote.
     pub fn grace_delay(self) -> Duration {
         self.outlast(Self::ROUND)
@@ -111,7 +121,7 @@ impl SafetyBounds {
         time + 2 * self.drift.during(time)
     }
 
-    /// How long a primary that has lost data must not vote: until no client of any proxy relies on a lock that it may
+    /// How long a primary that has lost data must not vote: until no client of any proxy relies on a short lock that it may
     /// have lost, [adopted](Self::adopted_reply) or not.
     pub fn quarantine(self, max_ttl: Ttl) -> Duration {
         Duration::from_millis(max_ttl.as_millis() + self.drift.of(max_ttl)) + self.allowed()

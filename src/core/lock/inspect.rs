@@ -9,7 +9,7 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::acquire::Holder;
-use super::adopted_record::AdoptedRecord;
+use super::adopted_record::{AdoptedRecord, KEY_BLOCKER};
 use super::tally::{NodeId, NodeSet, Quorum};
 use crate::limits::PRIMARIES;
 
@@ -168,6 +168,21 @@ impl InspectTally {
         values.sort_unstable();
         values.dedup();
         values.iter().map(|value| (value.clone(), self.held_by(value).flatten().max())).collect()
+    }
+
+    /// Returns the records and key blockers that last for over `time`, and would be on a quorum if the silent members had them
+    /// too. Such a lock is not known to be held, but cannot be taken either.
+    pub fn lingering(&self, time: Duration) -> Vec<(Bytes, Option<Duration>)> {
+        let silent = self.quorum.total() - self.answered().len();
+        let may_be_held = |value: &Bytes| self.held_or_blocked(value) + silent >= self.quorum.needed();
+        let is_shown = |value: &Bytes| value == KEY_BLOCKER || !AdoptedRecord::blocks_for(value, value);
+
+        let mut values = self.values();
+        values.retain(|value| self.state() != LockState::Unknown && is_shown(value) && may_be_held(value));
+        values.sort_unstable();
+        values.dedup();
+        let lefts = values.iter().map(|value| (value.clone(), self.held_by(value).flatten().max()));
+        lefts.filter(|(_, left)| *left > Some(time)).collect()
     }
 
     /// Returns the unreleased records that any primary has, with their longest remaining time.

@@ -31,7 +31,7 @@ pub struct LeaseRules {
     pub max_lifetime: Option<Duration>,
     /// How long a client may send nothing before the renewal of its session locks pauses. `None` means no limit.
     pub client_silence: Option<Duration>,
-    /// Maximum lifetime of a lock that is not renewed: the maximum ttl plus the allowance for clock drift.
+    /// Maximum lifetime of a short lock that is not renewed: `max_ttl_ms` plus the allowance for clock drift.
     pub longest: Duration,
 }
 
@@ -155,9 +155,16 @@ impl Lease {
         (self.state == LeaseState::Active).then_some(at)
     }
 
-    /// Limits the ttl of all later renewals, since `max_ttl_ms` may have been lowered.
-    pub fn limit_ttl(&mut self, max_ttl: Ttl) {
-        self.ttl = self.ttl.min(max_ttl);
+    /// Sets the ttl that later renewals request, after an extension that the members' ages have cut.
+    pub fn keep_asking_for(&mut self, ttl: Ttl) {
+        self.ttl = self.ttl.max(ttl);
+    }
+
+    /// Records that the records which this grant has taken over last until `end`, which may be a long lock's.
+    pub fn inherit_until(&mut self, end: Moment) {
+        if self.taken_over_until != Moment::from_micros(0) {
+            self.taken_over_until = self.taken_over_until.max(end);
+        }
     }
 
     /// Starts a renewal, and returns the ttl to request.
@@ -179,7 +186,13 @@ impl Lease {
     ) -> bool {
         self.renewing = false;
         match verdict {
-            ExtendVerdict::Extended => self.confirm(extension, now, rules),
+            ExtendVerdict::Extended => {
+                // The members' ages may have cut the ttl.
+                if extension.ttl < self.ttl {
+                    self.due = self.due.min(extension.started.after(renewal::interval(extension.ttl.as_duration())));
+                }
+                self.confirm(extension, now, rules)
+            }
             ExtendVerdict::NoQuorum => {
                 self.unsettled(now, random);
                 false

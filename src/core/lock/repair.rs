@@ -233,7 +233,8 @@ impl RepairTally {
         !self.voters([RepairVote::Occupied, RepairVote::Related]).is_empty()
     }
 
-    pub(super) fn left_on(&self, node: NodeId) -> Option<Duration> {
+    /// Returns how long this member keeps the record, if it has it.
+    pub fn left_on(&self, node: NodeId) -> Option<Duration> {
         self.votes[node.index()].left()
     }
 

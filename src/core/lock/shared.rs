@@ -98,6 +98,17 @@ impl Readers {
         let count = if are_all_listed { None } else { reached_by_quorum(counts, quorum) };
         Self { count: count.unwrap_or(0).max(longest.len()), longest }
     }
+
+    /// Returns the readers that last for over `time`, and that a quorum would list if the silent members did.
+    pub fn lingering(answers: &[ReadersVote], quorum: Quorum, time: Duration) -> Self {
+        let answered = answers.iter().filter(|answer| **answer != ReadersVote::Unknown).count();
+        let listing = quorum.needed().saturating_sub(quorum.total().saturating_sub(answered));
+        let fewer = Quorum::new(listing, listing).filter(|_| answered >= quorum.needed());
+
+        let mut longest = fewer.map_or_default(|fewer| Self::of(answers, fewer).longest);
+        longest.retain(|(_, left)| *left > time);
+        Self { count: longest.len(), longest }
+    }
 }
 
 /// Given one value per primary, returns the largest that a quorum has or exceeds, or `None` if there are fewer values

@@ -9,6 +9,8 @@
 //! 3. *Bar* a quorum that lacks it: write tombstones there. Those members refuse a rescue.
 //! 4. *Delete* it, if the guard is still there, and the record has still not been prolonged.
 //!
+//! Only a *complete* member counts for that quorum. Another may have lost a long lock, whose last copy the record is.
+//!
 //! The tests search all interleavings of the last three steps, and show that each is needed.
 //!
 //! Every validity has a granter in the barred quorum. If that member voted before its tombstone, it would have had the
@@ -38,6 +40,12 @@ const TOLERANCE: Duration = SafetyBounds::PROMPT;
 /// Whether a record with this much time left outlasts its lock, which ends in `lock_left`.
 pub fn outlasts_lock(record_left: Duration, lock_left: Duration) -> bool {
     record_left > lock_left + HARMLESS
+}
+
+/// Whether a record with this much time left ends so long before its lock that no drift explains it, and no short renewal will
+/// mend it.
+pub fn has_missed_extension(record_left: Duration, lock_left: Duration, quarantine: Duration) -> bool {
+    record_left + quarantine + lock_left / 50 < lock_left
 }
 
 /// The first of a series of reads in which a record has kept its expiry.

@@ -6,7 +6,9 @@
 use core::num::NonZeroU64;
 use core::time::Duration;
 
-use crate::limits::{DRIFT_MARGIN_MS, MAX_TTL_MS, NODE_TIMEOUT_TTL_FRACTION, RECORD_MS, ROUND_MAX_DURATION};
+use crate::limits::{
+    DRIFT_MARGIN_MS, DRIFT_SPAN, MAX_TTL_MS, NODE_TIMEOUT_TTL_FRACTION, RECORD_MS, ROUND_MAX_DURATION,
+};
 
 /// A point on the proxy's monotonic clock, in microseconds since an arbitrary origin. Comparable only within one
 /// process.
@@ -43,12 +45,14 @@ impl Moment {
     }
 }
 
-/// A lock's time to live: from 1 ms up to the largest configurable `max_ttl_ms`, plus the extra lifetime that the
+/// A lock's time to live: from 1 ms up to the largest configurable `max_long_ttl_ms`, plus the extra lifetime that the
 /// record of an adopted lock needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ttl(NonZeroU64);
 
 impl Ttl {
+    pub const MAX: Self = Self(NonZeroU64::new(RECORD_MS).expect("not zero"));
+
     /// Returns `None` if `millis` is 0 or exceeds what any configuration allows.
     pub fn from_millis(millis: u64) -> Option<Self> {
         if millis > RECORD_MS { None } else { NonZeroU64::new(millis).map(Self) }
@@ -95,35 +99,54 @@ fn capped(timeout: Duration, millis: u64) -> Duration {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Drift {
     parts_per_million: u32,
-    margin_ms: u64,
+    margin_ms: u32,
+    /// The longest time for which the allowance grows, in milliseconds.
+    span_ms: u32,
 }
 
 impl Drift {
+    #[expect(clippy::cast_possible_truncation, reason = "the margin is a small constant")]
     pub const fn from_parts_per_million(parts_per_million: u32) -> Self {
-        Self { parts_per_million, margin_ms: DRIFT_MARGIN_MS }
+        Self { parts_per_million, margin_ms: DRIFT_MARGIN_MS as u32, span_ms: u32::MAX }
+    }
+
+    /// Returns the allowance for an adopted lock. Its client is told no validity, so the allowance prolongs the lock.
+    #[must_use]
+    pub fn for_adopted(self) -> Self {
+        Self { span_ms: DRIFT_SPAN.as_millis().try_into().unwrap_or(u32::MAX), ..self }
+    }
+
+    /// Returns this allowance with a larger fixed part.
+    #[must_use]
+    pub fn widened(self, by: Duration) -> Self {
+        Self { margin_ms: self.margin_ms.saturating_add(by.as_millis().try_into().unwrap_or(u32::MAX)), ..self }
     }
 
     /// No drift allowance. This is unsound, and exists only to check that the simulation detects the resulting
     /// violations.
     #[doc(hidden)]
     pub const fn unsound_none() -> Self {
-        Self { parts_per_million: 0, margin_ms: 0 }
+        Self { parts_per_million: 0, margin_ms: 0, span_ms: u32::MAX }
     }
 
     /// Returns the allowance for clock drift for a lock of this ttl, in milliseconds, rounded up.
     pub fn of(self, ttl: Ttl) -> u64 {
-        // About two days in milliseconds at most, times 500,000: far below 2^64.
-        (ttl.as_millis() * u64::from(self.parts_per_million)).div_ceil(1_000_000) + self.margin_ms
+        self.share_of(ttl.as_millis()) + u64::from(self.margin_ms)
+    }
+
+    fn share_of(self, millis: u64) -> u64 {
+        // Both factors are below 2^32.
+        (millis.min(self.span_ms.into()) * u64::from(self.parts_per_million)).div_ceil(1_000_000)
     }
 
     /// Returns the shortest ttl, in milliseconds, to set on the primaries so that the lock is still valid for
     /// `asked_ms` if writing it to them takes `taken_ms`.
     pub fn life_for(self, asked_ms: u64, taken_ms: u64) -> u64 {
-        let needed = asked_ms.saturating_add(taken_ms).saturating_add(self.margin_ms);
+        let needed = asked_ms.saturating_add(taken_ms).saturating_add(self.margin_ms.into());
         // The fraction of the lifetime that remains after drift, in parts per million. Drift is at most one half.
         let rest = u64::from(1_000_000 - self.parts_per_million.min(999_999));
         let whole = u128::from(needed) * 1_000_000 / u128::from(rest);
-        let mut life = u64::try_from(whole).unwrap_or(u64::MAX);
+        let mut life = u64::try_from(whole).unwrap_or(u64::MAX).min(needed.saturating_add(self.share_of(u64::MAX)));
         // Drift is rounded up, so at most one more millisecond is needed.
         while self.left_of(life, taken_ms) < asked_ms {
             life += 1;
@@ -134,14 +157,13 @@ impl Drift {
     /// Returns for how many milliseconds a lock is still valid if it was set on the primaries with a ttl of `life_ms`,
     /// and writing it took `taken_ms`. The inverse of [`life_for`](Self::life_for).
     pub fn left_of(self, life_ms: u64, taken_ms: u64) -> u64 {
-        let share = (u128::from(life_ms) * u128::from(self.parts_per_million)).div_ceil(1_000_000);
-        let share = u64::try_from(share).unwrap_or(u64::MAX);
-        life_ms.saturating_sub(share).saturating_sub(self.margin_ms).saturating_sub(taken_ms)
+        life_ms.saturating_sub(self.share_of(life_ms)).saturating_sub(self.margin_ms.into()).saturating_sub(taken_ms)
     }
 
     /// Returns how far two clocks may drift apart during `time`, excluding the rounding margin.
     pub fn during(self, time: Duration) -> Duration {
-        let micros = (time.as_micros() * u128::from(self.parts_per_million)).div_ceil(1_000_000);
+        let micros = (time.as_micros().min(u128::from(self.span_ms) * 1_000) * u128::from(self.parts_per_million))
+            .div_ceil(1_000_000);
         Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
     }
 

@@ -6,6 +6,7 @@
 
 use super::Membership;
 use super::clock_steps::KnownClock;
+use super::peer::KnownPrimary;
 use crate::lock::{Moment, NodeId};
 
 /// The Unix times between which a primary's clock has seemed to step, by that clock.
@@ -114,9 +115,10 @@ impl Membership {
         }
 
         self.tolerated.retain(|step| !step.is_refutable);
-        for clock in self.peers.iter_mut().map(|peer| &mut peer.clock) {
+        for KnownPrimary { clock, age, .. } in &mut self.peers {
             if let Some(doubt) = clock.doubt.take() {
                 clock.ignored_until = clock.ignored_until.min(doubt.ignored_until);
+                age.stepped_at.take_if(|at| clock.ignored_until < Some(*at));
             }
             if self.tolerated.is_empty() && clock.ignored_until.is_none() {
                 clock.witnessed = None;

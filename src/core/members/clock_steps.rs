@@ -3,7 +3,8 @@
 //! - On a minority it is a data loss, which a refill repairs.
 //! - Otherwise the cause is a clock that the primaries share, or the proxy's own. So no member is marked. If the clocks have
 //!   gained at most [`CLOCK_GAIN`], this proxy holds each grant back by that gain, so that the previous holder's validity
-//!   has ended. If they have gained more, it ignores their votes. Either lasts as long as a quarantine.
+//!   has ended. If they have gained more, it ignores their votes. Either lasts as long as a quarantine. A long lock
+//!   may outlast that. So its validity allows for a small step, and a large one sets the members' ages to zero.
 //!
 //! A proxy that starts later cannot see the step, and one that was away may not. So those that saw it store it, and a
 //! [`StoredStep`] binds only a proxy that has not read that server process before, or has just had a *gap* in its readings. A
@@ -34,6 +35,8 @@ pub(super) struct KnownClock {
     pub(super) watch: ClockWatch,
     /// When the latest reading was requested.
     pub(super) read_at: Option<Moment>,
+    /// The Unix time that it has shown, in milliseconds.
+    pub(super) shown_ms: u64,
     /// When the latest gap in the readings ended.
     gap_ended: Option<Moment>,
     /// When it was seen to step, until that step has been classified.
@@ -87,6 +90,7 @@ impl KnownClock {
         Self {
             watch,
             read_at: None,
+            shown_ms: 0,
             gap_ended: None,
             step: None,
             gain,
@@ -100,7 +104,9 @@ impl KnownClock {
 
     /// Returns whether the reading shows a step. One that `is_accounted_for` by a new marker does not count.
     pub(super) fn observe(&mut self, reading: ClockReading, is_accounted_for: bool) -> bool {
-        self.read_at = self.read_at.max(Some(reading.asked));
+        if self.read_at <= Some(reading.asked) {
+            (self.read_at, self.shown_ms) = (Some(reading.asked), reading.micros / 1_000);
+        }
         let baseline = self.watch.baseline_micros().unwrap_or(0);
         let Some(gain) = self.watch.observe(reading).filter(|_| !is_accounted_for) else { return false };
 
@@ -177,6 +183,7 @@ impl Membership {
             peer.clock.add_doubt(span);
         }
         if step.gain >= INTOLERABLE {
+            peer.age.stepped_at = peer.age.stepped_at.or(Some(now).filter(|_| peer.clock.ignored_until <= Some(now)));
             peer.clock.ignored_until = peer.clock.ignored_until.max(Some(until));
         } else {
             let gains = [Gain { most, ..Gain::default() }].into();
@@ -273,6 +280,7 @@ impl Membership {
                 Verdict::DataLoss => peer.record_loss(QuarantineReason::ClockStepped),
                 Verdict::IgnoreVotes => {
                     peer.clock.ignored_until = Some(until);
+                    peer.age.stepped_at = Some(now);
                     peer.clock.witnessed = Some((until, now));
                     self.quarantines += 1;
                 }

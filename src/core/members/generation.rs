@@ -42,7 +42,7 @@ pub(super) struct Generation {
     pub(super) newcomer_out_at: Option<Moment>,
     /// Since when the previous generation has been unable to form a quorum, once it is over.
     pub(super) previous_stopped: Option<Moment>,
-    /// Whether all locks of earlier generations have expired, or are on a quorum of this one.
+    /// Whether all short locks of earlier generations have expired, or are on a quorum of this one.
     pub(super) is_settled: bool,
 }
 
@@ -57,6 +57,10 @@ impl Membership {
 
     /// Returns the minimum time until the next membership change is allowed, or `None` if it is allowed now.
     pub fn next_change_in(&self, now: Moment) -> Option<Duration> {
+        self.settling_left(now).max(self.partial_copies_left(now))
+    }
+
+    fn settling_left(&self, now: Moment) -> Option<Duration> {
         let newest = self.newest.as_ref().filter(|newest| !newest.is_settled)?;
         let since = newest.previous_stopped.or_else(|| self.previous_blocked_for(Duration::ZERO)).unwrap_or(now);
         let is_handed_over = newest.previous_stopped.is_none() && newest.newcomer_out_at >= Some(since);

@@ -4,7 +4,8 @@
 //! member that has ever lost data; the entry under a server's own name is that server's incarnation. A member without
 //! an entry is in its original incarnation, which precedes all others.
 //!
-//! While the whole set is quarantined, a [`Checkpoint`] follows the entries: `+waited <milliseconds>.<epoch>`.
+//! While the whole set is quarantined, a [`Checkpoint`] follows the entries: `+waited <milliseconds>.<epoch>`. The
+//! member's [age](super::age) comes last, after `+waited since`.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -21,6 +22,8 @@ use super::{Members, Name};
 const VERSION: &str = "1";
 /// The text that precedes a checkpoint. No member's name starts with `+`.
 const CHECKPOINT: &str = " +waited ";
+/// The text that precedes an age.
+pub(super) const AGE: &str = " +waited since ";
 
 /// One lifetime of a member's data, from one data loss to the next.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -111,7 +114,7 @@ impl Checkpoint {
     /// Parses the checkpoint at the end of a stored crash vector, if there is a valid one.
     pub(super) fn parse(value: &[u8]) -> Option<Self> {
         let (millis, loss) = core::str::from_utf8(value).ok()?.split_once(CHECKPOINT)?.1.split_once('.')?;
-        Some(Self { epoch: epoch(loss)?, waited: Duration::from_millis(number(millis)?) })
+        Some(Self { epoch: epoch(loss.split(' ').next()?)?, waited: Duration::from_millis(number(millis)?) })
     }
 
     /// Returns the encoded crash vector `vector`, followed by this checkpoint.

@@ -29,7 +29,7 @@ pub struct Epoch(pub u128);
 /// Whether a primary may vote, according to its marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MarkerState {
-    /// The primary has lost no lock that is still held: any that it lost have expired or been restored by a refill.
+    /// The primary has lost no short lock that is still held: any that it lost have expired or been restored by a refill.
     Sound,
     /// The primary may have lost locks that are still held, and is quarantined.
     Forgot,
@@ -42,7 +42,7 @@ pub struct Marker {
     pub set: Arc<str>,
     /// Number of primaries in the set.
     pub total: usize,
-    /// The longest ttl that a lock may have.
+    /// The longest ttl that a quarantine outlasts.
     pub max_ttl: Ttl,
     /// A lower limit for the locks that are granted or extended from now on.
     pub lowered_to: Option<Ttl>,
@@ -85,7 +85,7 @@ impl Marker {
         (is_known_version && words.next().is_none() && (1..=PRIMARIES).contains(&marker.total)).then_some(marker)
     }
 
-    /// Returns the longest ttl that may be granted.
+    /// Returns the longest ttl that is granted whatever the member's age.
     pub fn limit(&self) -> Ttl {
         self.lowered_to.unwrap_or(self.max_ttl)
     }

@@ -1,4 +1,4 @@
-//! Raising and lowering `max_ttl`, which limits locks and sets the length of a quarantine.
+//! Raising and lowering `max_ttl`, which sets the length of a quarantine, and so says which locks are short.
 //!
 //! The smallest limit in the markers applies to new locks, and the largest `max_ttl` to quarantines. A proxy with a higher
 //! setting raises both at once. Lowering takes an operator's command, and two steps:
@@ -69,7 +69,7 @@ impl Membership {
         true
     }
 
-    /// Returns the longest ttl that may be granted: the minimum of this proxy's `max_ttl` and the limits in the members'
+    /// Returns the longest ttl that a member of any age grants: the minimum of this proxy's `max_ttl` and the limits in the members'
     /// markers. Other proxies derive the length of a quarantine from the markers, so a longer lock could outlast one.
     pub fn max_ttl_limit(&self) -> Ttl {
         let members = self.peers.iter().filter(|peer| self.newest().is_none_or(|members| members.contains(&peer.name)));

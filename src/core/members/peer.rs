@@ -4,12 +4,14 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
+use super::age::KnownAge;
 use super::clock_steps::KnownClock;
 use super::clock_watch::ClockReading;
 use super::failover::KnownVector;
 use super::incarnations::Checkpoint;
 use super::intact::KnownDisk;
 use super::marker::{Epoch, Marker, MarkerState};
+use super::partial_copy::Copies;
 use super::reason::QuarantineReason;
 use super::server::KnownServer;
 use super::standing::{Event, Phase, Standing};
@@ -52,6 +54,8 @@ pub(super) struct KnownPrimary {
     pub(super) lowers_epoch: Option<Epoch>,
     pub(super) disk: KnownDisk,
     pub(super) vector: KnownVector,
+    pub(super) age: KnownAge,
+    pub(super) copies: Copies,
     /// Whether the proxy has started a write or a read of this primary's marker and is still waiting for the reply.
     pub(super) is_busy: bool,
     /// Limits the rate at which a failed write is retried.
@@ -106,6 +110,8 @@ impl KnownPrimary {
             waived_at: None,
             lowers_epoch: None,
             vector: KnownVector::default(),
+            age: KnownAge::default(),
+            copies: Copies::default(),
             is_busy: false,
             next_write_at: None,
             standing: Standing::Unmarked(None),
@@ -164,6 +170,7 @@ impl KnownPrimary {
         if has_new_vector {
             self.vector.value = owned(probe.incarnations.as_ref());
             self.vector.entries = probe.incarnations.as_deref().and_then(Incarnations::parse).unwrap_or_default();
+            self.read_age(probe.incarnations.as_deref());
             if let Some(checkpoint) = probe.incarnations.as_deref().and_then(Checkpoint::parse) {
                 self.vector.checkpoint = Some((checkpoint, answered));
             }

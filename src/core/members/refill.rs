@@ -49,7 +49,7 @@ impl Membership {
     /// There is none while a step of any primary's clock is unexplained, since the faulty clock may be the proxy's own.
     pub fn refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
         let peer = &self.peers[node.index()];
-        if peer.is_exposed() {
+        if peer.is_exposed() || self.rules.refills && self.is_quarantine_over(peer, now) {
             return None;
         }
 
@@ -63,15 +63,6 @@ impl Membership {
             }
             _ => self.order(node, RefillKind::Copy, now),
         }
-    }
-
-    /// Returns the plan for copying only the fencing counters to this primary, if it cannot be refilled.
-    /// Counters only grow, so any sound or intact member may be copied at any time.
-    pub fn counters_order(&self, node: NodeId, is_barred: bool, now: Moment) -> Option<RefillOrder> {
-        let order = self.order(node, RefillKind::Copy, now).filter(|_| !self.carries_seal(node))?;
-        let sources = self.sources(node, self.lacks_sound_sources(now), now);
-        let has_no_refill = is_barred || order.marker.is_in_grace || sources.len() < order.needed;
-        has_no_refill.then_some(RefillOrder { sources, ..order })
     }
 
     /// Carries out a [`RefillKind::Prepare`], if that still applies. The new epoch and incarnation void whatever is in

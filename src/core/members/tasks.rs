@@ -71,6 +71,7 @@ impl Membership {
             needs_record: false,
         };
         let next = self.next_write(peer, &found, forgot, now);
+        let next = next.map(|(written, due)| (self.with_age(peer, written, now), due));
         self.schedule(node, found, next, now)
     }
 
@@ -96,7 +97,12 @@ impl Membership {
             let members = self.newest().map(|members| members.encode_for(&peer.name)).or(found.members.clone());
             (MemberKeys { marker: Some(self.encode_marker(marker)), members, ..found.clone() }, due)
         });
-        let writes = [marking, self.grace_write(peer, found, now), self.checkpoint_write(peer, found, now)];
+        let writes = [
+            marking,
+            self.grace_write(peer, found, now),
+            self.checkpoint_write(peer, found, now),
+            self.age_write(peer, found, now),
+        ];
         writes.into_iter().flatten().min_by_key(|(_, due)| *due)
     }
 
@@ -190,9 +196,16 @@ impl Membership {
             // The proxy that marked the loss may have missed a raise, and would end the quarantine too early.
             (_, Some(marker)) if marker.max_ttl < self.largest_max_ttl() => Some((forgot, now)),
             (_, Some(marker)) => {
-                Some((Marker { state: MarkerState::Sound, ..marker.clone() }, self.quarantine_end(peer, now)?))
+                let end =
+                    self.quarantine_end(peer, now).filter(|end| now < *end || !self.awaits_partial_copy(peer, now))?;
+                Some((Marker { state: MarkerState::Sound, ..marker.clone() }, end))
             }
         }
+    }
+
+    /// Whether a quarantined member has waited for long enough. It may still need [partial copies](super::partial_copy).
+    pub(super) fn is_quarantine_over(&self, peer: &KnownPrimary, now: Moment) -> bool {
+        peer.standing.quarantine().is_some() && self.quarantine_end(peer, now).is_some_and(|end| end <= now)
     }
 
     /// Returns when a quarantined member may vote again without a refill, or `None` if time alone does not suffice.

@@ -31,6 +31,7 @@ fn rules(total: usize) -> MemberRules {
         at_once: false,
         confirmation: Duration::ZERO,
         trusts_disk: false,
+        refills: false,
     }
 }
 

@@ -80,6 +80,13 @@ impl Membership {
         Err(self.permanent_no_vote_reason(peer, now).unwrap_or_else(|| self.temporary_no_vote_reason(peer, now)))
     }
 
+    /// Returns the members that are reachable and sound.
+    pub fn reachable_voters(&self) -> NodeSet {
+        let is_voter =
+            |peer: &KnownPrimary| peer.is_reachable_and_read() && matches!(peer.standing, Standing::Sound(_));
+        self.quorum().nodes().filter(|node| is_voter(&self.peers[node.index()])).collect()
+    }
+
     /// Returns a reason that waiting will not resolve, if there is one.
     pub(super) fn permanent_no_vote_reason(&self, peer: &KnownPrimary, now: Moment) -> Option<NoVoteReason> {
         if let Some(observation) = peer.observation.as_ref().filter(|observation| observation.is_foreign) {

@@ -1,6 +1,6 @@
 //! The wait of a set whose primaries are quarantined together, because they are new or have all lost their data.
 //!
-//! No primary is left to refill the others from, so the set grants nothing until every lost lock has expired. This
+//! No primary is left to refill the others from, so the set grants nothing until every lost short lock has expired. This
 //! module reports that wait, and has the two ways to shorten it:
 //!
 //! - Proxies store a [`Checkpoint`] of the time waited, from which a restarted proxy continues. The time is measured on
@@ -17,7 +17,7 @@ use super::peer::KnownPrimary;
 use super::standing::Event;
 use super::{BEGIN_NOW, Epoch, FreshStart, MemberKeys, Membership, NoFreshStart, NoVoteReason};
 use crate::limits::{CHECKPOINT_INTERVAL, WAIVER_TIMEOUT};
-use crate::lock::Moment;
+use crate::lock::{Moment, NodeSet};
 
 /// Why and for how long a set grants no lock although a quorum of its primaries is connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +80,8 @@ pub struct Waiver {
     /// The epoch of each primary, or `None` if this proxy has never seen the set in use. With these, a plan that was
     /// made before a further loss differs from the current one.
     pub losses: Option<Vec<Epoch>>,
+    /// Whether a quorum votes already, so that the plan only ends the wait for long locks.
+    pub is_for_long_locks: bool,
 }
 
 impl Membership {
@@ -129,28 +131,38 @@ impl Membership {
         !self.has_begun() && self.missing().next().is_some()
     }
 
-    /// Plans to end the current quarantines. There is no need to while a quorum votes.
+    /// Plans to end the current quarantines. While a quorum votes, it can only make the members old.
     pub fn waiver(&self, now: Moment) -> Result<Waiver, NoFreshStart> {
         let quorum = self.quorum();
         let connected = quorum.nodes().filter(|node| self.peers[node.index()].is_reachable_and_read());
-        if connected.filter(|node| self.votes(*node, now).is_ok()).count() >= quorum.needed() {
+        let is_for_long_locks = connected.filter(|node| self.votes(*node, now).is_ok()).count() >= quorum.needed();
+        if is_for_long_locks && !self.is_young(now) {
             return Err(NoFreshStart::Needless);
         }
 
         let start = match self.fresh_start(now) {
+            _ if is_for_long_locks => None,
             Err(NoFreshStart::Needless) if self.lacks_a_founding_member() => Some(self.restart_plan()?),
             Err(NoFreshStart::Needless) => None,
             start => Some(start?),
         };
         let epochs = || self.peers.iter().filter_map(|peer| Some(peer.epoch?.0)).collect();
-        Ok(Waiver { start, losses: self.has_seen_sound.then(epochs) })
+        Ok(Waiver { start, losses: self.has_seen_sound.then(epochs), is_for_long_locks })
     }
 
-    /// Ends the quarantines of the connected primaries. The operator guarantees that no lock is held at `now`.
+    /// Ends the quarantines of the connected primaries, and makes them old. The operator guarantees that no lost lock is held
+    /// at `now`.
     pub fn waive(&mut self, waiver: Waiver, now: Moment) {
         for peer in self.peers.iter_mut().filter(|peer| peer.is_reachable_and_read()) {
-            peer.waived_at = Some(now);
-            peer.clock.ignored_until = None;
+            peer.age.waived = peer.marker().map(|marker| (marker.epoch, now));
+            if !waiver.is_for_long_locks {
+                peer.waived_at = Some(now);
+                peer.clock.ignored_until = None;
+                peer.copies.failed = NodeSet::EMPTY;
+            }
+            if peer.clock.ignored_until <= Some(now) {
+                peer.age.stepped_at = None;
+            }
         }
         match waiver.start {
             Some(start) => self.begin(start, now),

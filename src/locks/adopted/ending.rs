@@ -44,7 +44,8 @@ impl AdoptedLocks {
         left: Option<Duration>,
         is_first_ballot: bool,
     ) -> Ending<'a> {
-        let tombstone = self.coordinator.tombstone_ttl(left.filter(|_| is_first_ballot));
+        let is_long = left > Some(self.coordinator.longest_short_record());
+        let tombstone = self.coordinator.tombstone_ttl(left.filter(|_| is_first_ballot || is_long));
         let last_write = self.last_writes.find(resource, self.coordinator.clock().now());
         let take = last_write.filter(|last| last.record.grant() == latest.grant()).and_then(|last| match last.round {
             WriteRound::Take(round) => Some(round),

@@ -1,7 +1,7 @@
 //! How long the records of an adopted lock live.
 //!
 //! Lock code is told no validity, and counts on the whole ttl from the reply on. So the records live longer than was
-//! asked: by the drift allowance, and by the time that writing them took.
+//! asked: by the drift allowance for up to five minutes, and by the time that writing them took.
 //!
 //! That margin is 50 ms or three round trips. If the write is too slow for it, the proxy extends the records, with a
 //! margin of four times the write's duration, up to 10 s. It also extends them while the reply waits behind other
@@ -15,16 +15,18 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use tokio::time::{sleep, timeout};
 
-use super::AdoptedLocks;
 use super::last_write::{LastWrite, WriteRound, WriteTime};
 use super::patience::Answers;
 use super::proposal::is_split;
+use super::{AdoptedLocks, Unserved};
 use crate::adopt::LockCode;
 use crate::coordinator::acquire::AttemptOptions;
 use crate::coordinator::retry::MembershipBackoff;
 use crate::coordinator::{AcquireRequest, Grant, NoQuorum, ValidityWindow};
 use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_EXTENSIONS, ADOPTED_MARGIN_MAX_MS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::{AdoptedRecord, Confirmed, GrantState, Moment, NodeSet, Outlook, Resource, Revision, Token, Ttl};
+use crate::lock::{
+    AdoptedRecord, Confirmed, Drift, GrantState, Moment, NodeSet, Outlook, Resource, Revision, Token, Ttl,
+};
 use crate::protocol::CommandError;
 
 /// The ttl that a client requested for an adopted lock, checked against the maximum, and the record lifetimes derived
@@ -117,23 +119,28 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl AdoptedLocks {
-    /// Returns the longest ttl that a client may request for an adopted lock, in milliseconds. This is `max_ttl`, or
-    /// slightly less if `node_timeout_ms` is too short to cover the time allowed for acquiring the lock.
-    pub fn longest_adopted(&self, max_ttl: Ttl) -> u64 {
-        let longest = self.coordinator.rules().longest_adopted_record(max_ttl);
-        self.coordinator.rules().drift.left_of(longest.as_millis(), ADOPTED_ACQUIRE_MS).min(max_ttl.as_millis())
+    pub(super) fn drift(&self) -> Drift {
+        self.coordinator.rules().drift.for_adopted()
     }
 
-    /// Checks the requested ttl against the maximum for adopted locks, and computes the records' ttl. If `asked_ms` is
-    /// `None`, nine tenths of the maximum is used, which leaves room to extend the records after a slow write.
-    pub(super) fn expiry(&self, code: &LockCode, asked_ms: Option<u64>, max_ttl: Ttl) -> Result<Expiry, CommandError> {
-        let largest_ms = self.longest_adopted(max_ttl);
-        let asked_ms = asked_ms.unwrap_or(largest_ms - largest_ms / 10);
+    /// Returns the longest ttl of an adopted lock that members of any age grant, in milliseconds.
+    pub(super) fn longest_short_ms(&self) -> u64 {
+        self.drift().left_of(self.coordinator.set().longest_short_ttl().as_millis(), ADOPTED_ACQUIRE_MS)
+    }
+
+    /// Checks the requested ttl against `max_ttl` and the members' ages, and computes the records' ttl. If `asked_ms` is `None`,
+    /// nine tenths of the longest short one is used, which leaves room to extend the records after a slow write.
+    pub(super) fn expiry(&self, code: &LockCode, asked_ms: Option<u64>, max_ttl: Ttl) -> Result<Expiry, Unserved> {
+        let largest_ms = max_ttl.as_millis();
+        let short_ms = self.longest_short_ms();
+        let asked_ms = asked_ms.unwrap_or(short_ms.min(largest_ms) / 10 * 9);
         if asked_ms > largest_ms {
-            return Err(CommandError::AdoptedTtl { command: code.name, largest_ms });
+            return Err(CommandError::AdoptedTtl { command: code.name, largest_ms, asked_ms }.into());
         }
-        let longest = self.coordinator.rules().longest_adopted_record(max_ttl);
-        let ttl = Ttl::clamped(self.coordinator.rules().drift.life_for(asked_ms, self.margin_ms())).min(longest);
+
+        let longest = if asked_ms <= short_ms { self.coordinator.set().longest_short_ttl() } else { Ttl::MAX };
+        let ttl = Ttl::clamped(self.drift().life_for(asked_ms, self.margin_ms())).min(longest);
+        self.coordinator.check_age(ttl).map_err(Unserved::NotRun)?;
         Ok(Expiry { asked_ms, ttl, longest })
     }
 
@@ -150,7 +157,7 @@ impl AdoptedLocks {
     /// Converts the records' remaining ttl into the ttl that clients see, by subtracting the allowances for clock drift
     /// and for acquiring the lock.
     pub(super) fn usable_ms(&self, left: Option<Duration>) -> u64 {
-        self.coordinator.rules().drift.left_of(millis(left.unwrap_or_default()), ADOPTED_ACQUIRE_MS)
+        self.drift().left_of(millis(left.unwrap_or_default()), ADOPTED_ACQUIRE_MS)
     }
 
     /// Returns the ttl that clients see for a grant.
@@ -237,8 +244,7 @@ impl AdoptedLocks {
                 break is_whole;
             };
             let spare_ms = self.next_margin_ms(lock.window.started, now, extensions);
-            let ttl =
-                Ttl::clamped(self.coordinator.rules().drift.life_for(expiry.asked_ms, spare_ms)).min(expiry.longest);
+            let ttl = Ttl::clamped(self.drift().life_for(expiry.asked_ms, spare_ms)).min(expiry.longest);
             if is_exhausted && ttl <= lock.window.ttl {
                 break false;
             }
@@ -246,7 +252,7 @@ impl AdoptedLocks {
             let round = self.submit_revision(lock.grant.resource(), self.coordinator.quorum(), now, revision);
             if self.is_applied(&round, None).await {
                 extensions += 1;
-                lock.window = self.coordinator.window(now, ttl);
+                lock.window = self.coordinator.adopted_window(now, ttl);
                 self.last_writes.update(lock.grant.resource(), &record, |last| last.window = lock.window);
                 self.coordinator.note_extension(lock.grant.resource().as_bytes(), record.as_bytes(), lock.confirmed());
                 continue;
@@ -267,7 +273,7 @@ impl AdoptedLocks {
             }
         };
 
-        if lock.window.ttl.as_millis() > self.coordinator.rules().drift.life_for(expiry.asked_ms, ADOPTED_ACQUIRE_MS)
+        if lock.window.ttl.as_millis() > self.drift().life_for(expiry.asked_ms, ADOPTED_ACQUIRE_MS)
             && let Some(record) = AdoptedRecord::of_token(lock.grant.token())
         {
             self.prolonged.insert(record.version_id(), &lock, self.coordinator.rules().node_timeout);

@@ -313,13 +313,14 @@ impl Execution<'_> {
         !takes_free_lock
     }
 
-    /// Returns for how long the lock that the command is meant for can be alive.
+    /// Returns for how long the lock that the command is meant for can be alive. No client waits for as long as a long one.
     fn lock_lifetime(&self) -> Duration {
         let is_last_write = self.patience.precedence.records().all(|it| self.patience.has_written(it));
+        let longest = self.coordinator.longest_short_record();
 
         match self.patience.ttl {
-            Some(ttl) if is_last_write && self.targets().next().is_some() => ttl,
-            _ => self.coordinator.longest_short_record(),
+            Some(ttl) if is_last_write && self.targets().next().is_some() => ttl.min(longest),
+            _ => longest,
         }
     }
 
@@ -366,7 +367,8 @@ impl Execution<'_> {
     /// may have given up on it, and then asked for a longer ttl with the same value.
     pub(super) async fn keep_later_expiry(&mut self, state: &GrantState, change: &mut KeyChange) {
         let (KeyChange::Renew(asked_ms) | KeyChange::Overwrite(_, Some(asked_ms))) = change else { return };
-        let left_ms = self.locks.shown_ms(state).min(self.locks.longest_adopted(self.max_ttl));
+        let is_long = state.left() > Some(self.coordinator.longest_short_record());
+        let left_ms = self.locks.shown_ms(state).min(if is_long { u64::MAX } else { self.locks.longest_short_ms() });
         let may_shorten_later = *asked_ms < left_ms
             && self.patience.was_delayed()
             && !self.patience.precedence.knows_version(state.latest());

@@ -249,7 +249,7 @@ impl AdoptedLocks {
             Proposal::WriteValue(value) => {
                 let found = latest.promising(ballot);
                 let record = latest.written(&value, ballot);
-                let window = self.coordinator.window(self.coordinator.clock().now(), unchanged_ttl);
+                let window = self.coordinator.adopted_window(self.coordinator.clock().now(), unchanged_ttl);
                 if let Err(reason) = self.replace(resource, &found, &record, basis).await {
                     return Ok(Proposed::unknown(reason, record, None));
                 }
@@ -307,7 +307,7 @@ impl AdoptedLocks {
         expiry: Expiry,
         basis: Basis,
     ) -> Proposed {
-        let window = self.coordinator.window(self.coordinator.clock().now(), expiry.ttl);
+        let window = self.coordinator.adopted_window(self.coordinator.clock().now(), expiry.ttl);
         match self.accept(resource, &record, |_| expiry.ttl, basis).await {
             Ok(Some(round)) => {
                 let renewed_on = round.with(|votes| votes.applied);

@@ -87,7 +87,7 @@ impl Execution<'_> {
     fn has_same_ttl(&self, evaluated: &Evaluated, state: &GrantState, (since, read_at): (Moment, Moment)) -> bool {
         let (KeyChange::Renew(asked_ms), Some(kept)) = (&evaluated.change, state.kept_for()) else { return false };
         let asked = Duration::from_millis(*asked_ms);
-        let left = kept.saturating_sub(self.coordinator.rules().drift.during(kept));
+        let left = kept.saturating_sub(self.locks.drift().during(kept));
         let elapsed = read_at.since(since);
 
         // A slow write gives its records four times its duration to spare.

@@ -78,8 +78,8 @@ impl AdoptedLocks {
         value: &Bytes,
         asked_ms: Option<u64>,
         max_ttl: Ttl,
-    ) -> Result<TakeRequest, CommandError> {
-        let owner = Some(Owner::of_value(value)?);
+    ) -> Result<TakeRequest, Unserved> {
+        let owner = Some(Owner::of_value(value).map_err(CommandError::from)?);
         let expiry = self.expiry(code, asked_ms, max_ttl)?;
         Ok(TakeRequest {
             acquire: AcquireRequest { owner, ..AcquireRequest::plain(code.resource.clone(), expiry.ttl) },
@@ -145,7 +145,7 @@ impl AdoptedLocks {
 
         // Deleting the reservation would delete the grant in any state. From here on it is withdrawn like any take.
         attempt.token = record.token();
-        let ValidityWindow { started, ttl, drift } = attempt.key.round.window;
+        let ValidityWindow { started, ttl, drift, .. } = attempt.key.round.window;
         let basis = Basis {
             started,
             sighting: Sighting::new(attempt.key.round.quorum, started, ttl.as_duration(), drift),

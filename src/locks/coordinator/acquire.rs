@@ -6,7 +6,7 @@
 //!
 //! A take-over may arrive late, from a stalled load balancer, while its client has retried elsewhere. So it first
 //! checks whether its client has disconnected. Its records are deleted only once the client has used the new token, or
-//! after `max_ttl_ms`, because until then another grant of the same owner may depend on them.
+//! after `max_ttl_ms` and their inherited expiry, because until then another grant of the same owner may depend on them.
 //!
 //! An RMLOCK's turns do not double without a limit. That would serve it on any busy keys, but keep the free ones from
 //! other clients for as long as the longest hold.
@@ -78,6 +78,9 @@ impl Coordinator {
     /// Acquires the lock: with WAIT by waiting in its queue, and otherwise by settling any race for it. A client that has
     /// disconnected gets one attempt, and may not take over a lock that its owner already holds.
     pub async fn acquire(self: Arc<Self>, request: AcquireRequest, client: Arc<ClientPresence>) -> Acquired {
+        if let Err(reason) = self.check_age(request.ttl) {
+            return self.counted(&request, Decided::no_quorum(reason), &client);
+        }
         // Boxed to keep this future small: usually there are no waiters.
         if !request.wait.is_zero() {
             return Box::pin(self.acquire_in_queue(request, client)).await;
@@ -177,7 +180,7 @@ impl Coordinator {
                     let ticket = round.acquire_ticket(id);
                     // Only a take-over by the same owner can replace the record between the SET and the raise.
                     let raise = number.map(|number| {
-                        let mut raise = self.raise(number, round.raise_ticket(id));
+                        let mut raise = self.raise(number, ttl, round.raise_ticket(id));
                         raise.reads_record = request.successor().is_some();
                         raise
                     });
@@ -267,7 +270,9 @@ impl Coordinator {
         number: Option<FenceNumber>,
         options: AttemptOptions,
     ) -> Attempt {
-        let window = self.window(self.clock.now(), request.ttl);
+        let (now, ttl) = (self.clock.now(), request.ttl);
+        let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.is_name());
+        let window = if is_adopted { self.adopted_window(now, ttl) } else { self.window(now, ttl) };
         let quorum = self.quorum();
         let attempt_on = |resource: &Resource| {
             let fence = number.map(|number| Fence::new(quorum, number));
@@ -397,7 +402,7 @@ impl Coordinator {
             let resource = key.resource.clone();
             let token = attempt.token.clone();
             let ticket = key.round.take_over_ticket(id);
-            let raise = number.map(|number| self.raise(number, key.round.raise_ticket(id)));
+            let raise = number.map(|number| self.raise(number, ttl, key.round.raise_ticket(id)));
             let take_over = operation::TakeOver { resource, found: found[..].into(), token, ttl, raise, ticket };
             self.nodes[id.index()].submit(take_over.into(), attempt.further_timeout());
         }
@@ -419,26 +424,19 @@ impl Coordinator {
     }
 
     #[expect(clippy::unnecessary_box_returns, reason = "operations carry it boxed, since most have none")]
-    fn raise(&self, number: FenceNumber, ticket: Ticket<RaiseVote>) -> Box<operation::CounterRaise> {
-        Box::new(operation::CounterRaise { number, retention: self.rules.fence_retention, reads_record: true, ticket })
+    fn raise(&self, number: FenceNumber, ttl: Ttl, ticket: Ticket<RaiseVote>) -> Box<operation::CounterRaise> {
+        let retention = self.rules.fence_retention + if self.is_long(ttl) { ttl.as_duration() } else { Duration::ZERO };
+        Box::new(operation::CounterRaise { number, retention, reads_record: true, ticket })
     }
 
     /// Asks `nodes`, which granted the lock, to raise its fencing counter to `number`, after no quorum accepted a lower
     /// number.
     fn retry_raise(&self, attempt: &Attempt, key: &KeyAttempt, number: FenceNumber, nodes: NodeSet) {
         for id in nodes.iter() {
-            let raise = self.raise(number, key.round.raise_retry_ticket(id, number));
+            let raise = self.raise(number, key.round.window.ttl, key.round.raise_retry_ticket(id, number));
             let raise = operation::Raise { resource: key.resource.clone(), token: attempt.token.clone(), raise };
             self.nodes[id.index()].submit(raise.into(), attempt.further_timeout());
         }
-    }
-
-    /// Returns the set's `max_ttl_ms` if the request exceeds it. A request may have been parsed before any marker was
-    /// read, and its lock would outlast a quarantine.
-    fn exceeded_max_ttl(&self, request: &AcquireRequest) -> Option<Ttl> {
-        let max_ttl = self.set.max_ttl().filter(|max_ttl| request.ttl > *max_ttl)?;
-        let is_adopted = request.owner.as_ref().is_some_and(|owner| !owner.is_name());
-        (!is_adopted || request.ttl > self.rules.longest_adopted_record(max_ttl)).then_some(max_ttl)
     }
 
     fn count_short_ttl(&self, failed: Ttl) {
@@ -447,12 +445,7 @@ impl Coordinator {
 
     /// Converts the result of a request's last attempt into that of the acquire command, and updates the statistics. If
     /// the attempt took the lock over on a quorum, also replaces the previous token on the remaining primaries.
-    pub(crate) fn counted(&self, request: &AcquireRequest, mut decided: Decided, client: &ClientPresence) -> Acquired {
-        if matches!(decided, Decided::Granted(_))
-            && let Some(max_ttl) = self.exceeded_max_ttl(request)
-        {
-            decided = Decided::no_quorum(NoQuorum::ttl_above(max_ttl));
-        }
+    pub(crate) fn counted(&self, request: &AcquireRequest, decided: Decided, client: &ClientPresence) -> Acquired {
         let counters = &*self.counters;
         let several = request.is_multi_key();
         if let (Decided::Granted(attempt), Some(_)) = (&decided, request.successor()) {
@@ -699,6 +692,9 @@ impl Grant {
             });
             if let Some(lease) = lease {
                 coordinator.hand_over_bound(lease);
+                if round.took_over() {
+                    coordinator.read_inherited(lease);
+                }
             }
         }
     }

@@ -129,7 +129,8 @@ impl Coordinator {
             let holders = readers.longest.into_iter().map(|(token, left)| holder(token, Some(left))).collect();
             (LockMode::Shared, holders, readers.count)
         } else {
-            let records = if voters == Voters::All { surviving_records(&inspect) } else { inspect.blocked() };
+            let records =
+                if voters == Voters::All { surviving_records(&inspect) } else { self.blocking_records(&inspect) };
             let count = records.len();
             (LockMode::Exclusive, records.into_iter().map(|(token, left)| holder(token, left)).collect(), count)
         };
@@ -147,6 +148,19 @@ impl Coordinator {
         }
     }
 
+    /// Returns the records that keep the lock from being taken, although no quorum has them.
+    fn blocking_records(&self, inspect: &InspectTally) -> Vec<(Bytes, Option<Duration>)> {
+        let blocked = inspect.blocked();
+        if !blocked.is_empty() {
+            return blocked;
+        }
+
+        // A short record may be an attempt's, and expires soon anyway.
+        let mut records = inspect.lingering(self.longest_short_record());
+        records.retain(|(record, _)| is_proxy_token(record));
+        records
+    }
+
     /// Returns the holders of a shared lock, and the permits for which any member has entries.
     async fn sharers(&self, resource: &Resource, voters: Voters) -> (Readers, Option<Permits>) {
         let (mut lists, quorum) = self.reader_lists(resource, voters).await;
@@ -161,7 +175,11 @@ impl Coordinator {
         }
 
         let any_member = Quorum::majority(1).filter(|_| voters == Voters::All);
-        (Readers::of(&lists, any_member.unwrap_or(quorum)), semaphore)
+        let readers = Readers::of(&lists, any_member.unwrap_or(quorum));
+        if readers.count > 0 {
+            return (readers, semaphore);
+        }
+        (Readers::lingering(&lists, quorum, self.longest_short_record()), semaphore)
     }
 }
 

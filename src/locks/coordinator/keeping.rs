@@ -16,6 +16,7 @@ mod renewals;
 pub(crate) mod repair;
 mod resume;
 mod restart;
+mod returns;
 mod strays;
 mod validities;
 

@@ -247,14 +247,15 @@ impl Coordinator {
         released
     }
 
-    /// Deletes a [blocked](InspectTally::blocked) lock, whose records are too few for the verdict of a release.
+    /// Deletes a [blocked](InspectTally::blocked) or [lingering](InspectTally::lingering) lock, whose records are too few for the verdict of a release.
     async fn break_blocked(&self, resource: &Resource, token: Token, client: &ClientPresence) -> Released {
         // This form also matches the lock's own blockers.
         let token = AdoptedRecord::of_token(&token).map_or(token, |record| record.released(0).token());
         let round = self.submit_delete(NodeSet::ALL, &self.requested_delete(resource, &token), identity);
         round.complete().await;
+        let has_quorum = round.with(ReleaseTally::answered).len() >= round.quorum.needed();
         match round.verdict().await {
-            ReleaseVerdict::NoQuorum => Released::NoQuorum(self.explain(round.report())),
+            ReleaseVerdict::NoQuorum if !has_quorum => Released::NoQuorum(self.explain(round.report())),
             _ if round.with(ReleaseTally::deleted).is_empty() => Released::NotHeld,
             _ => {
                 self.note_release(

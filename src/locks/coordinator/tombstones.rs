@@ -6,7 +6,7 @@
 //! The script that deletes the record also writes the tombstone, and a member that lacks the record gets one too. The
 //! proxy collects them within 50 ms of the last confirmation. If a member lacked the record, and may yet get the
 //! grant's `SET`, the proxy first waits 15 s and repeats the delete. Without all confirmations, tombstones last for
-//! `max_ttl_ms` and 15 s, or for the lock's remaining time and 15 s if no command had confirmed or renewed it.
+//! 15 s beyond the lock's remaining time, and at least beyond `max_ttl_ms` if a command may have renewed it.
 //!
 //! A tombstone shows that a release was proposed, not that it was chosen, so it permits no delete elsewhere.
 

@@ -10,6 +10,7 @@ mod extend;
 mod inspect;
 mod inspect_permits;
 mod inspect_readers;
+mod keep_counter;
 mod negotiate;
 mod permit;
 mod query;
@@ -31,6 +32,7 @@ pub use self::extend::Extend;
 pub use self::inspect::Inspect;
 pub use self::inspect_permits::InspectPermits;
 pub use self::inspect_readers::InspectReaders;
+pub use self::keep_counter::KeepCounter;
 pub use self::negotiate::{Negotiate, PaxosStateVote};
 pub use self::query::Query;
 pub use self::raise::{CounterRaise, Raise};
@@ -98,6 +100,8 @@ operations! {
     ReadWatch,
     /// Raises the fencing counter of a lock that was already granted.
     Raise,
+    /// Prolongs the fencing counter of a long lock.
+    KeepCounter,
     /// Reads the key's holder and remaining TTL.
     Inspect,
     /// Reads the holder of each permit of a semaphore.

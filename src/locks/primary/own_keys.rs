@@ -20,7 +20,7 @@ pub(crate) const GUARD_PREFIX: &[u8] = b"redlock-proxy:repair:";
 /// The value of a guard key whose grant has been released.
 pub(crate) const TOMBSTONE: &[u8] = b"ended";
 pub(crate) const MEMBERS_KEY: &[u8] = b"redlock-proxy:members";
-const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
+pub(crate) const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
 /// A majority's clock step. Under [`GUARD_PREFIX`], refills do not take it for a lock.
 const STEP_KEY: &[u8] = b"redlock-proxy:repair:clock-step";
 const STEP_REPORT_KEY: &[u8] = b"redlock-proxy:repair:clock-report";

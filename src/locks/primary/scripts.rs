@@ -23,6 +23,7 @@ scripts! {
     MARK = "mark",
     NEGOTIATE = "negotiate",
     PERMIT = "permit",
+    PROLONG = "prolong",
     RAISE = "raise",
     RAISE_MANY = "raise_many",
     RECLAIM = "reclaim",

@@ -12,20 +12,22 @@ use tokio::sync::Notify;
 use crate::counters::Counters;
 use crate::entropy::Entropy;
 use crate::limits::{NAME_MOVE_TIME, SENTINEL_CONFIRMATION};
-use crate::lock::{Moment, NodeId, Quorum, Ttl};
+use crate::lock::{Moment, NodeId, NodeSet, Quorum, Ttl};
 use crate::log::NOTICE;
 use crate::net::names;
 use crate::primary::NoVoteReason;
 use crate::primary::link::pipeline::TailAnswers;
-use crate::primary::members::{ClockReading, Epoch, Evictions, MarkerTask, MemberRules, Membership, Name, Observation};
+use crate::primary::members::{
+    ClockReading, Epoch, Evictions, MarkerTask, MemberRules, Members, Membership, Name, Observation,
+};
 use crate::primary::reason::{classify, is_wrong_type, unexpected};
 use crate::protocol::Answer;
-use crate::settings::{EvictionCheck, NewSet, PrimariesConfig, PrimaryAddress};
+use crate::settings::{EvictionCheck, NewSet, PrimariesConfig, PrimaryAddress, Refill};
 
 const LOG_TARGET: &str = "redlock_proxy::primary::standing";
 
-/// The longest lock ttl, as shared and atomically updated values: the one that may be granted now, and the configured
-/// one, which is higher until every primary has stored it.
+/// The limits on ttls, as shared and atomically updated values: `max_long_ttl_ms`, the `max_ttl_ms` in force, and the
+/// configured one, which is higher until every primary has stored it.
 #[derive(Debug, Clone)]
 pub struct MaxTtl(Arc<MaxTtlMillis>);
 
@@ -34,6 +36,7 @@ struct MaxTtlMillis {
     in_force: AtomicU64,
     /// The value that the operator has set, or 0.
     explicit: AtomicU64,
+    long: AtomicU64,
 }
 
 impl MaxTtl {
@@ -41,10 +44,20 @@ impl MaxTtl {
         let config = config.into();
         let millis = config.max_ttl.as_millis();
         let explicit = if config.is_max_ttl_explicit { millis } else { 0 };
-        Self(Arc::new(MaxTtlMillis { in_force: millis.into(), explicit: explicit.into() }))
+        let long = config.max_long_ttl.as_millis().into();
+        Self(Arc::new(MaxTtlMillis { in_force: millis.into(), explicit: explicit.into(), long }))
     }
 
-    /// Returns the longest ttl that may be granted now.
+    /// Returns the longest ttl that a client may request.
+    pub fn long(&self) -> Ttl {
+        Ttl::clamped(self.0.long.load(Ordering::Relaxed))
+    }
+
+    pub fn set_long(&self, max_long_ttl: Ttl) {
+        self.0.long.store(max_long_ttl.as_millis(), Ordering::Relaxed);
+    }
+
+    /// Returns the `max_ttl_ms` in force.
     pub fn ttl(&self) -> Ttl {
         Ttl::clamped(self.0.in_force.load(Ordering::Acquire))
     }
@@ -74,6 +87,12 @@ pub(crate) struct SharedMembers {
     /// A copy of the current quorum that can be read without the mutex, encoded by [`Quorum::to_bits`].
     quorum: AtomicU64,
     oldest_valid_view: AtomicU32,
+    /// A copy of [`Membership::longest_short_ttl`], in milliseconds.
+    longest_short_ms: AtomicU64,
+    /// The members that were last seen to vote, and the generation of their record.
+    voters: Mutex<(NodeSet, u64)>,
+    /// How often one has begun to vote, or the generation has changed.
+    returns: AtomicU64,
     revision: AtomicU64,
     /// Whether any marker shows a grace period.
     has_grace: AtomicBool,
@@ -110,6 +129,7 @@ impl SharedMembers {
             at_once: config.new_set == NewSet::AtOnce,
             confirmation: config.primaries.iter().map(votes_when_replaced).max().unwrap_or_default(),
             trusts_disk: config.trust_disk,
+            refills: config.refill != Refill::Off,
         };
         let follows_moves = !rules.confirmation.is_zero();
         let name =
@@ -120,6 +140,9 @@ impl SharedMembers {
             max_ttl_limit: MaxTtl::new(config.clone()),
             quorum: AtomicU64::new(known.quorum().to_bits()),
             oldest_valid_view: AtomicU32::new(known.oldest_valid_view()),
+            longest_short_ms: known.longest_short_ttl().as_millis().into(),
+            voters: Mutex::default(),
+            returns: 0.into(),
             revision: AtomicU64::new(1),
             has_grace: false.into(),
             may_refuse_attempts: false.into(),
@@ -158,6 +181,22 @@ impl SharedMembers {
     /// Increases with each change of the membership state, so that links know when to recheck their tasks.
     pub(crate) fn revision(&self) -> u64 {
         self.revision.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn longest_short_ttl(&self) -> Ttl {
+        Ttl::clamped(self.longest_short_ms.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn returns(&self) -> u64 {
+        self.returns.load(Ordering::Relaxed)
+    }
+
+    fn count_returns(&self, known: &Membership) {
+        let (voters, generation) = (known.reachable_voters(), known.newest().map_or(0, Members::generation));
+        let (before, previous) = std::mem::replace(&mut *self.voters.lock(), (voters, generation));
+        if !voters.without(before).is_empty() || generation != previous {
+            self.returns.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn has_grace(&self) -> bool {
@@ -202,6 +241,8 @@ impl SharedMembers {
             self.log_standings(&known);
             self.counters.quarantines.add(known.quarantines() - before);
             self.max_ttl_limit.set(known.max_ttl_limit());
+            self.longest_short_ms.store(known.longest_short_ttl().as_millis(), Ordering::Release);
+            self.count_returns(&known);
             if let Some((from, to)) = stored.zip(known.stored_max_ttl()).filter(|(from, to)| from != to) {
                 let how = if from < to { "raised" } else { "lowered" };
                 let [from, to] = [from, to].map(Ttl::as_millis);

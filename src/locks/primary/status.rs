@@ -152,8 +152,6 @@ struct LinkDetails {
     shortest: Duration,
     /// The primary's clock minus the proxy's, in microseconds; `None` until the primary's clock has been read.
     clock_ahead: Option<i128>,
-    /// The latest time that the primary's clock has ever shown, in microseconds.
-    latest_reading: u64,
 }
 
 /// By how much a clock reading in whole milliseconds can be behind. Dragonfly also reads it when a batch starts.
@@ -171,7 +169,6 @@ impl Status {
                 measured: 0,
                 shortest: Duration::ZERO,
                 clock_ahead: None,
-                latest_reading: 0,
             }),
             operations: Counter::default(),
             unknown: Counter::default(),
@@ -235,12 +232,7 @@ impl Status {
         self.with(|seen| {
             let estimate = seen.clock_ahead.unwrap_or(i128::midpoint(least, most));
             seen.clock_ahead = Some(estimate.min(most + lag).max(least));
-            seen.latest_reading = seen.latest_reading.max(micros);
         });
-    }
-
-    pub(crate) fn latest_reading(&self) -> u64 {
-        self.with(|seen| seen.latest_reading)
     }
 
     /// Extrapolates the server's clock to `now`. Returns `None` if it has never been read.
@@ -344,6 +336,7 @@ fn label_index(reason: &NoVoteReason) -> usize {
         NoVoteReason::OfAnotherSet(_) => 7,
         NoVoteReason::Quarantined(..)
         | NoVoteReason::InGrace(..)
+        | NoVoteReason::Young(_)
         | NoVoteReason::Migrating
         | NoVoteReason::Evicting(_) => 8,
         NoVoteReason::OutOfMemory => 9,

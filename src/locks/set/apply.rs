@@ -2,7 +2,7 @@
 //!
 //! - `RPRIMARIES APPLY` makes the configured primaries the members of the set, one change at a time.
 //! - `RPRIMARIES BEGIN` restarts a set that cannot recover by itself.
-//! - `RPRIMARIES BEGIN NOW` also ends the quarantines, on the operator's word that no lock is held.
+//! - `RPRIMARIES BEGIN NOW` also ends the quarantines and makes the members old, on the operator's word that no lost lock is held.
 //! - `RPRIMARIES LOWER` lowers the stored `max_ttl_ms` to this proxy's setting.
 //!
 //! Each call performs the next step, or reports what it is waiting for. All progress is stored on the primaries, so the
@@ -53,9 +53,9 @@ pub enum Applied {
     PlannedNow(Waiver, Option<u64>),
     /// `RPRIMARIES BEGIN NOW` has ended the quarantines, and a quorum votes.
     BegunNow,
-    /// `RPRIMARIES BEGIN NOW` has nothing to do, because a quorum votes already.
+    /// `RPRIMARIES BEGIN NOW` has nothing to do, because a quorum votes for every ttl already.
     Granting,
-    /// The maximum lock ttl, which is stored in the marker on each primary, is being raised to this value.
+    /// `max_ttl_ms`, which is stored in the marker on each primary, is being raised to this value.
     Raising(Ttl),
     /// The stored `max_ttl_ms` is being lowered.
     Lowering(Excess),
@@ -74,7 +74,9 @@ impl Applied {
     pub fn confirmation(&self) -> Option<String> {
         let (start, scope) = match self {
             Self::Planned(start, _) => (Some(start), String::new()),
-            Self::PlannedNow(Waiver { start, losses }, _) => (start.as_ref(), format!("now {losses:?}")),
+            Self::PlannedNow(Waiver { start, losses, is_for_long_locks }, _) => {
+                (start.as_ref(), format!("now {losses:?} {is_for_long_locks}"))
+            }
             _ => return None,
         };
         let mut digest = Sha256::new_with_prefix(scope);
@@ -132,7 +134,11 @@ impl fmt::Display for Applied {
                 write!(f, "the set would begin again with the members {members}, and grant no lock for {pause} s. ")?;
                 write_restart_risk(f, start)
             }
-            Self::PlannedNow(Waiver { start, losses }, reclaimed) => {
+            Self::PlannedNow(Waiver { is_for_long_locks: true, .. }, _) => f.write_str(
+                "the set would grant locks of any ttl immediately. It is young: if its primaries have lost a long lock that a \
+                 client still holds, that lock can get a second holder",
+            ),
+            Self::PlannedNow(Waiver { start, losses, .. }, reclaimed) => {
                 f.write_str("the set would grant locks immediately. ")?;
                 if losses.is_some() {
                     f.write_str("The set was in use, and may have lost locks. ")?;
@@ -141,7 +147,7 @@ impl fmt::Display for Applied {
                         None => f.write_str("It is unknown how many are still being renewed. ")?,
                     }
                 }
-                f.write_str("If a client still holds a lock from these primaries, it can get a second holder")?;
+                f.write_str("The locks that a primary still has are kept. If a client still holds another, it can get a second holder")?;
                 let Some(start) = start else { return Ok(()) };
                 write!(f, ". The set would begin again with the members {}. ", start.members)?;
                 write_restart_risk(f, start)
@@ -279,7 +285,8 @@ impl Primaries {
             return waived;
         }
         let deadline = self.now().after(WAIVER_TIMEOUT);
-        let has_quorum = || self.quorum().is_none_or(|quorum| self.voting() >= quorum.needed());
+        let is_young = || self.shared().is_ok_and(|shared| shared.read(|known| known.is_young(self.now())));
+        let has_quorum = || self.quorum().is_none_or(|quorum| self.voting() >= quorum.needed()) && !is_young();
         // A check of the set that follows must not find the last members still on their way.
         let is_joining = || self.all.iter().any(|primary| primary.shown_state() == PrimaryState::Quarantined);
         while !has_quorum() || (is_joining() && self.now() <= deadline) {

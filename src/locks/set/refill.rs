@@ -11,13 +11,13 @@
 //! 3. *Copy*: read every key of any source from all sources, and write the value that they [agree](agreed) on. Retry
 //!    keys on which they disagree. Sweep each copy shortly afterwards, since a release may have overtaken it. Copy
 //!    every source's tombstones too.
-//! 4. *Mark* the primary as sound.
+//! 4. *Mark* the primary as sound, with the age of its youngest source.
 //!
 //! If too few members are sound, an intact one gets no copies, but keeps its own records: see `resume`.
 //!
 //! Every write first compares the primary's marker. So any number of proxies may refill concurrently, pause at any
 //! point and resume an hour later; the claim stored on the primary only avoids duplicate work. If a refill cannot
-//! complete, the quarantine still ends after its full length, and only the fencing `counters` are copied.
+//! complete, the quarantine still ends after its full length, and the target gets `partial` copies.
 //!
 //! This module does no I/O: `servers` sends the requests.
 //!
@@ -32,9 +32,8 @@
 //!   quorum again. If less than a majority has the lock, it is rescued when it is next used.
 //! - If the sources show different holders for 5 s, the refill writes a key blocker, which stands for all of them.
 //!   `RLOCKS` lists both holders, and neither can renew.
-//! - Each refill may delay a lock's expiry by `clock_drift_factor` of its remaining time. So that repeated refills do
-//!   not prolong it indefinitely, that never raises the time above about `max_ttl_ms`, or above two days if the
-//!   original already has more.
+//! - In a lock's last five minutes, each refill may delay its expiry by `clock_drift_factor` of the remaining time. That
+//!   never raises the time above about `max_ttl_ms`.
 //!
 //! # Why a refill is safe
 //!
@@ -53,9 +52,9 @@
 
 mod calls;
 mod census;
-mod counters;
 mod dispute;
 mod dry_run;
+mod partial;
 mod resume;
 pub(super) mod scope;
 pub(super) mod servers;
@@ -70,11 +69,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all, try_join4};
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 pub(crate) use self::census::Census;
-use self::counters::CountersCopied;
 use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
+use self::partial::Retries;
 pub use self::scope::RefillScope;
 pub(crate) use self::scope::is_proxy_token;
 use self::scope::{are_readers, may_be_lock};
@@ -83,7 +82,7 @@ use self::veto::VETO_KEY;
 use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::limits::{
-    DRIFT_MARGIN_MS, RECORD_MS, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES, REFILL_NAMES_MAX,
+    DRIFT_MARGIN_MS, DRIFT_SPAN, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES, REFILL_NAMES_MAX,
     REFILL_NAMES_MIN, REFILL_PAUSE_LONGEST, REFILL_POLL, REFILL_READ_BATCH, REFILL_READERS_PER_EDIT,
     REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY, REFILL_SWEEPS, REFILL_TIME_PER_LOCK,
     REFILL_WRITE_BATCH, RESUME_RETRIES,
@@ -123,6 +122,10 @@ pub enum Edit {
     Put(Bytes, u64),
     /// Adds this token, with this ttl, to the holders of a shared lock, replacing an exclusive holder if there is one.
     PutReader(Bytes, u64),
+    /// Like `Put`, but it leaves any other value alone.
+    Offer(Bytes, u64),
+    /// Like `PutReader`, but it leaves any other kind of holder alone.
+    OfferReader(Bytes, u64),
     /// Gives an existing string at least this ttl, whatever its value is by now.
     Prolong(u64),
     /// Likewise for this reader, unless it has left.
@@ -253,16 +256,16 @@ struct ScannedNames {
 impl Refiller {
     /// Refills its primary whenever it has lost data. Never returns.
     pub async fn run(&self) {
-        let mut copied = CountersCopied::default();
+        let mut retries = Retries::default();
         loop {
-            self.refill_while_quarantined(&mut copied).await;
+            self.refill_while_quarantined(&mut retries).await;
             self.set.show(None);
-            self.copy_counters(&mut copied).await;
+            self.copy_partially(&mut retries).await;
             self.set.order_changed().await;
         }
     }
 
-    async fn refill_while_quarantined(&self, copied: &mut CountersCopied) {
+    async fn refill_while_quarantined(&self, retries: &mut Retries) {
         let mut backoff = Backoff::between(REFILL_POLL, REFILL_RETRY_MAX);
         let mut failures = 0_usize;
         let mut unproven = None;
@@ -285,7 +288,7 @@ impl Refiller {
                     // Right after a loss this is normal: the sources have yet to store the new incarnation.
                     if began >= wait_ends {
                         self.set.show(Some(RefillStatus::Blocked(few)));
-                        self.copy_counters(copied).await;
+                        self.copy_partially(retries).await;
                     }
                     self.set.order_changed().await;
                 }
@@ -299,15 +302,25 @@ impl Refiller {
                         unproven = Some(name.clone());
                     }
                     self.set.show(Some(RefillStatus::Blocked(error)));
-                    self.copy_counters(copied).await;
+                    self.copy_partially(retries).await;
                     failures = failures.wrapping_add(1);
                     // Pause for about as long as the attempt worked, so that repeated failures load the servers only
                     // half of the time.
                     let worked = self.clock.now().since(began.max(wait_ends));
-                    sleep(worked.clamp(backoff.next_delay(), REFILL_PAUSE_LONGEST)).await;
+                    self.pause(worked.clamp(backoff.next_delay(), REFILL_PAUSE_LONGEST)).await;
                 }
             }
         }
+    }
+
+    /// Waits for `time`, or until the quarantine is over: the target's vote may then wait for a partial copy.
+    async fn pause(&self, time: Duration) {
+        let is_over = async {
+            while self.set.order().is_some() {
+                self.set.order_changed().await;
+            }
+        };
+        let _ = timeout(time, is_over).await;
     }
 
     /// Makes one attempt. `failures` counts earlier ones, and rotates the choice of sources. `unproven` is the key that
@@ -859,15 +872,13 @@ impl Edit {
 
 /// Returns the edits that copy the key `name`, given what was `found` on each source, or `None` if they disagree.
 ///
-/// A copy gets the longest remaining ttl on any source, plus an allowance for clock drift. So that copies of copies do
-/// not grow without bound, the allowance never raises the ttl above `quarantine`, the longest that a lock granted now
-/// can last. If the remaining ttl already exceeds `quarantine`, because the lock was granted before `max_ttl_ms` was
-/// lowered, the cap is instead the constant `RECORD_MS`, the longest ttl that any configuration allows a record.
+/// A copy gets the longest remaining ttl on any source. A validity has deducted the drift of its whole ttl, on whichever
+/// clocks that runs. Only a record that ends soon gets an allowance too, which never raises its ttl above `quarantine`, so
+/// that copies of copies do not grow.
 pub fn agreed(name: &[u8], found: &[Stored], quarantine: Duration, drift: Drift) -> Option<Vec<Edit>> {
     let life = |left_ms: u64| {
-        let left = Duration::from_millis(left_ms.min(RECORD_MS));
-        let cap = if left <= quarantine { quarantine } else { Duration::from_millis(RECORD_MS) };
-        let life = (left + drift.during(left) + Duration::from_millis(DRIFT_MARGIN_MS)).min(cap);
+        let left = Duration::from_millis(left_ms);
+        let life = (left + drift.during(left) + Duration::from_millis(DRIFT_MARGIN_MS)).min(quarantine.min(DRIFT_SPAN));
         u64::try_from(life.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(left_ms)
     };
 
@@ -960,7 +971,8 @@ fn owner(value: &[u8]) -> &[u8] {
 
 /// Whether two consecutive edits are applied with one command.
 fn is_same_group((name, edit): &(Bytes, Edit), (next_name, next): &(Bytes, Edit)) -> bool {
-    let is_of_reader = matches!(edit, Edit::PutReader(..) | Edit::ProlongReader(..) | Edit::DeleteReader(..));
+    let is_of_reader =
+        matches!(edit, Edit::PutReader(..) | Edit::OfferReader(..) | Edit::ProlongReader(..) | Edit::DeleteReader(..));
     is_of_reader && discriminant(edit) == discriminant(next) && name == next_name
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::waits::Reclaimed;
 use crate::clock::Clock;
-use crate::lock::{Quorum, Ttl};
-use crate::primary::members::{Membership, Name, SetWait, WaitCause};
+use crate::lock::{NodeSet, Quorum, Ttl};
+use crate::primary::members::{Maturity, Membership, Name, SetWait, WaitCause};
 use crate::primary::shared_members::SharedMembers;
 
 /// What concerns all primaries together. The default methods describe a [`FixedSet`].
@@ -17,9 +17,19 @@ pub trait LockSet: Debug + Send + Sync + 'static {
         None
     }
 
-    /// The longest ttl that the members allow now; `None` if the configured one applies.
-    fn max_ttl(&self) -> Option<Ttl> {
-        None
+    /// The longest ttl of a record that members of any age grant.
+    fn longest_short_ttl(&self) -> Ttl {
+        Ttl::MAX
+    }
+
+    /// The ttls for which a quorum is old enough; `None` unless a quorum votes.
+    fn maturity(&self) -> Option<Maturity> {
+        Some(Maturity::UNLIMITED)
+    }
+
+    /// The members whose lack of a record can show that it is a stray.
+    fn complete_members(&self) -> NodeSet {
+        NodeSet::ALL
     }
 
     /// The members that are missing from this proxy's configuration.
@@ -69,8 +79,16 @@ impl LockSet for TrackedSet {
         Some(self.members.quorum())
     }
 
-    fn max_ttl(&self) -> Option<Ttl> {
-        Some(self.members.max_ttl_limit.ttl())
+    fn longest_short_ttl(&self) -> Ttl {
+        self.members.longest_short_ttl()
+    }
+
+    fn maturity(&self) -> Option<Maturity> {
+        self.members.read(|known| known.maturity(self.clock.now()))
+    }
+
+    fn complete_members(&self) -> NodeSet {
+        self.members.read(Membership::complete_members)
     }
 
     fn not_configured(&self) -> Vec<String> {

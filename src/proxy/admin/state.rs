@@ -43,6 +43,7 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
         "ending": ending,
         "pause_s": snapshot.pause.map(|pause| pause.as_secs() + 1),
         "max_ttl_note": snapshot.max_ttl_excess.map(|excess| excess.to_string()),
+        "youth_note": snapshot.youth.map(|youth| youth.to_string()),
         "voting": snapshot.voting,
         "quorum": snapshot.needed(),
         "primaries": snapshot.primaries.iter().map(|one| primary(one, history, view.now)).collect::<Value>(),

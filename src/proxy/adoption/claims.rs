@@ -53,6 +53,26 @@ impl Claim {
         Ok(())
     }
 
+    /// Makes the claim of `database` outlast a long lock. An error is the reason why the primaries have not decided.
+    pub(super) async fn outlast(&self, database: u32, ttl: Duration) -> Result<(), String> {
+        let database = database % FLAG_LABELS;
+        let needed = ttl + self.max_ttl.ttl().as_duration();
+        if self.known().is_some_and(|(claimant, end)| claimant != database || end >= Instant::now() + needed) {
+            return Ok(());
+        }
+
+        let duration = needed + self.max_ttl.ttl().as_duration();
+        self.locks.extend_flag(&self.flag, duration, database).await?;
+        self.note(Flag { left: duration, label: database });
+        Ok(())
+    }
+
+    /// Whether a long lock of the pattern may be held.
+    pub(super) async fn is_for_long_lock(&self) -> bool {
+        let usual = 2 * self.max_ttl.ttl().as_duration();
+        self.read().await.is_ok_and(|flag| flag.is_some_and(|flag| flag.left > usual))
+    }
+
     /// Reads the claim. If there is none, claims the pattern for `database`, and reads which of any rival claims has won, as in
     /// Fischer's algorithm.
     async fn learn(&self, database: Option<u32>, duration: Duration) -> Result<(), String> {

@@ -214,6 +214,14 @@ impl Patterns {
     /// Lists the patterns that this proxy uses, and learns the others'. Returns whether a quorum has answered.
     async fn update(&self, primaries: &Primaries) -> bool {
         let known = self.known();
+        // The proxy that has granted a long lock may be gone, or have other patterns by now.
+        for pattern in known.patterns.iter().filter(|pattern| pattern.stage() == Stage::Followed) {
+            let is_long = timeout(self.locks.coordinator().answer_time(), pattern.claim.is_for_long_lock());
+            if is_long.await == Ok(true) {
+                pattern.usage.lock().note_prolonged();
+            }
+        }
+
         let used: Vec<_> = known.patterns.iter().filter(|pattern| pattern.usage.lock().begin_listing()).collect();
         let entries: Vec<_> = used.iter().flat_map(|pattern| self.entries_of(pattern)).collect();
 
@@ -282,7 +290,7 @@ impl Patterns {
         kinds.iter().map(|kind| pattern.entry(kind))
     }
 
-    /// Returns how long a lock may last after the last read of the listing that has shown its pattern.
+    /// Returns how long a short lock may last after the last read of the listing that has shown its pattern.
     fn longest_lock(&self) -> Duration {
         Duration::from_millis(self.max_ttl.ttl().as_millis()) + 2 * PEER_INTERVAL
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use redlock_adopt::{Guard, KeyChange, LockCode, Purpose, shown};
 use redlock_core::adoption::{Entry, Found, Home, OnFree, Placing, Reach, Seen, Stage, Step};
+use redlock_core::lock::Ttl;
 use redlock_locks::adopted::{Served, Unserved};
 use redlock_locks::coordinator::ClientPresence;
 use redlock_resp::Reply;
@@ -20,7 +21,7 @@ use super::guard::{self, NO_ANSWER, Unguarded};
 use super::outcome::{KeyOutcome, failure, on_primaries};
 use super::patterns::Known;
 use crate::command::CommandError;
-use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, ANNOUNCEMENT_TIME, WATCHDOG_GUARD_TIME};
+use crate::limits::{ADOPTED_ACQUIRE_MS, ADOPTED_MARGIN_MAX_MS, ANNOUNCEMENT_TIME, DRIFT_SPAN, WATCHDOG_GUARD_TIME};
 use crate::relay::client::UpstreamLink;
 
 const MOVING: &str = "the command was not run, because the lock kept moving between the upstream and the primaries";
@@ -52,6 +53,8 @@ pub(super) struct Run<'a> {
     /// Whether a full upstream may only have prolonged the shadow, which does not suffice for a new lock.
     may_lack_entry: bool,
     is_watchdog: bool,
+    /// The longest ttl that the command's entry and its patterns' claims outlast.
+    covered: Ttl,
 }
 
 impl<'a> Run<'a> {
@@ -75,6 +78,7 @@ impl<'a> Run<'a> {
             entry: None,
             may_lack_entry: false,
             is_watchdog: false,
+            covered: adoption.max_ttl.ttl().min(adoption.max_ttl.long()),
         }
     }
 
@@ -96,7 +100,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    async fn serve_unshadowed(&self) -> Result<KeyOutcome, Reply> {
+    async fn serve_unshadowed(&mut self) -> Result<KeyOutcome, Reply> {
         if self.claimant.is_some() {
             return Err(self.refuse());
         }
@@ -104,7 +108,11 @@ impl<'a> Run<'a> {
         loop {
             let home = self.home();
             let reach = if home == Home::Primaries { Reach::Begin } else { Reach::Prolong };
-            match on_primaries(self.code, self.try_on_primaries(reach).await, self.adoption) {
+            let served = self.try_on_primaries(reach).await;
+            if self.cover_long_lock(&served).await? {
+                continue;
+            }
+            match on_primaries(self.code, served, self.adoption) {
                 Break(outcome) => return Ok(outcome),
                 Continue(_) if home == Home::Announcing => Box::pin(self.await_announcement()).await?,
                 Continue(_) => return Err(self.refuse()),
@@ -194,7 +202,12 @@ impl<'a> Run<'a> {
             Ok(found) => Ok(Continue(Seen::Guard(found))),
             Err(Unguarded::Unavailable(reply)) if self.is_watchdog && self.claimant.is_none() => {
                 // The lock may live on the upstream, so only a renewal is a result.
-                let stepped = Box::pin(self.run_on_primaries(Reach::Prolong)).await?;
+                let (entry, covered) = (self.entry.clone(), self.covered);
+                let mut stepped = Box::pin(self.run_on_primaries(Reach::Prolong)).await?;
+                if self.covered > covered {
+                    self.entry = entry;
+                    stepped = Box::pin(self.run_on_primaries(Reach::Prolong)).await?;
+                }
                 stepped.break_value().filter(|outcome| outcome.change != KeyChange::Nothing).map(Break).ok_or(reply)
             }
             Err(Unguarded::Unavailable(reply)) => Err(reply),
@@ -211,6 +224,9 @@ impl<'a> Run<'a> {
         let served = self.try_on_primaries(reach).await;
         let (name, ends) = self.entry.take().unzip();
         self.settle(name.as_deref(), &served);
+        if self.cover_long_lock(&served).await? {
+            return Ok(Continue(Seen::Needs(reach)));
+        }
 
         let outcome = match on_primaries(self.code, served, self.adoption) {
             Break(outcome) if outcome.change.ttl_ms().is_some() => outcome,
@@ -228,13 +244,32 @@ impl<'a> Run<'a> {
     }
 
     async fn try_on_primaries(&self, reach: Reach) -> Result<Served, Unserved> {
-        self.adoption.locks.serve(&self.code.within(reach), self.adoption.max_ttl.ttl(), self.client).await
+        self.adoption.locks.serve(&self.code.within(reach), self.covered, self.client).await
+    }
+
+    /// If the code has stopped because it asks for a long ttl, claims its patterns for that time, and returns true. It must then
+    /// run again, with an entry that lasts as long. Only running it shows its ttl.
+    async fn cover_long_lock(&mut self, served: &Result<Served, Unserved>) -> Result<bool, Reply> {
+        let Err(Unserved::Refused(CommandError::AdoptedTtl { asked_ms, .. })) = *served else { return Ok(false) };
+        let max_long_ttl = self.adoption.max_ttl.long();
+        if self.covered >= max_long_ttl {
+            return Ok(false);
+        }
+
+        self.covered = Ttl::clamped(asked_ms).min(max_long_ttl);
+        for pattern in self.known.of(self.key()).filter(|_| asked_ms <= max_long_ttl.as_millis()) {
+            let claimed = Box::pin(pattern.claim.outlast(self.link.database, self.covered.as_duration())).await;
+            claimed.map_err(|reason| self.not_run(reason))?;
+        }
+        Ok(true)
     }
 
     /// Updates the shadow after the code has run on the primaries, or has had no effect.
     fn settle(&self, entry: Option<&str>, served: &Result<Served, Unserved>) {
         // The margin covers the upstream's clock, and the way of the reply.
-        let lasting = |ttl_ms: u64| Duration::from_millis(ttl_ms + ttl_ms / 100 + ADOPTED_ACQUIRE_MS);
+        let lasting = |ttl_ms: u64| {
+            Duration::from_millis(ttl_ms + ADOPTED_ACQUIRE_MS) + Duration::from_millis(ttl_ms).min(DRIFT_SPAN) / 100
+        };
         let (added, ended) = match served {
             Ok(Served { evaluated, grant, .. }) => {
                 let grant = grant.as_deref().unwrap_or(UNKNOWN_GRANT);
@@ -311,7 +346,7 @@ impl<'a> Run<'a> {
 
     /// A command's entry outlasts the lock even if the proxy fails right after its reply.
     fn entry_time(&self) -> Duration {
-        Duration::from_millis(self.adoption.max_ttl.ttl().as_millis() + ADOPTED_MARGIN_MAX_MS)
+        Duration::from_millis(self.covered.as_millis() + ADOPTED_MARGIN_MAX_MS)
     }
 
     fn not_run(&self, reason: impl std::fmt::Display) -> Reply {

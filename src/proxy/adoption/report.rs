@@ -7,7 +7,7 @@
 //!   script's text is missing). Above about ten commands a second, the proxy only samples them. Names over 128 bytes
 //!   are missed.
 //! * `incomplete` is 1 if patterns did not fit.
-//! * `max_ttl` is the `max_ttl_ms` in force.
+//! * `max_ttl` is `max_long_ttl_ms`.
 //! * `adopted` has a map for each pattern in `adopt`: the `pattern`, whether it has `shadows`, the `count` of its locks that live on the
 //!   upstream, the first of those `locks` as maps of `database` and `key`, and how many milliseconds ago a proxy last `met` one there.
 //!   The count is null if the client's user could not scan the upstream. `met` is null if none has in the last week, and -1 without a
@@ -40,7 +40,7 @@ impl Adoption {
         map([
             ("relayed", Reply::Array(relayed.iter().map(|(pattern, found)| entry(pattern, found)).collect())),
             ("incomplete", Reply::Integer(is_incomplete.into())),
-            ("max_ttl", number(self.max_ttl.ttl().as_millis())),
+            ("max_ttl", number(self.max_ttl.long().as_millis())),
             ("adopted", Reply::Array(join_all(adopted).await)),
         ])
     }

@@ -243,7 +243,7 @@ pub enum PrimariesAction {
         /// The proxies to connect to.
         #[command(flatten)]
         proxies: ProxiesArgs,
-        /// State that no lock is held, so that locks are granted immediately instead of after `max_ttl_ms`
+        /// State that no lost lock is held, so that locks of any ttl are granted immediately
         #[arg(long)]
         now: bool,
         /// Do not ask for confirmation

@@ -127,6 +127,9 @@ fn report(address: &Address, found: io::Result<Set>, accepted: &[String], is_hea
     if !set.max_ttl_note.is_empty() {
         print(&format!("Note that {}.\n", set.max_ttl_note));
     }
+    if !set.youth_note.is_empty() {
+        print(&format!("This is a {}.\n", set.youth_note));
+    }
     if set.is_new {
         print(&format!("A new set waits, as expected. If no lock is held, end the wait with `{BEGIN_NOW}`.\n"));
     }
@@ -182,6 +185,8 @@ struct Set {
     pause_ms: Option<u64>,
     /// Empty unless the primaries store a higher `max_ttl_ms` than the proxy has.
     max_ttl_note: String,
+    /// Empty unless the set is too young for the longest ttl.
+    youth_note: String,
     obstacles: Vec<Obstacle>,
 }
 
@@ -256,10 +261,11 @@ async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
     let maps = primaries.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
     let pause_ms = maps.first().and_then(|first| first.number("pause_ms"));
     let max_ttl_note = maps.first().map_or_default(|first| first.text("max_ttl_note"));
+    let youth_note = maps.first().map_or_default(|first| first.text("youth_note"));
     let primaries: Vec<_> = maps.into_iter().map(ListedPrimary::of).collect::<Option<_>>().ok_or_else(not_a_proxy)?;
     let quorum = info_field(&info, "quorum").and_then(|quorum| quorum.parse().ok()).ok_or_else(not_a_proxy)?;
     let is_new = info_field(&info, "set_wait") == Some("new_set");
-    Ok(Set { primaries, quorum, is_new, pause_ms, max_ttl_note, obstacles })
+    Ok(Set { primaries, quorum, is_new, pause_ms, max_ttl_note, youth_note, obstacles })
 }
 
 fn obstacle(answer: &Answer) -> io::Result<Obstacle> {

@@ -16,7 +16,7 @@ use redlock_resp::Reply;
 use super::rlock::SESSION;
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, Binding, CommandError, CommandLimits, integer};
-use crate::limits::MAX_TTL_MS;
+use crate::limits::MAX_LONG_TTL_MS;
 
 /// `REXTEND key token ttl [WITHIN ms | WAIT ms] [SESSION [NOTIFY]]`
 ///
@@ -128,7 +128,7 @@ impl Times {
 
 /// Parses the value of `WITHIN`.
 fn validity(arguments: &mut ArgumentCursor<'_>) -> Result<Duration, CommandError> {
-    let longest = *MAX_TTL_MS.end();
+    let longest = *MAX_LONG_TTL_MS.end();
     match u64::try_from(integer(arguments.value()?).ok_or(CommandError::Timeout)?) {
         Err(_) => Err(CommandError::TimeoutNegative),
         Ok(millis) if millis > longest => Err(CommandError::TimeoutRange(Duration::from_millis(longest))),

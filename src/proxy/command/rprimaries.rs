@@ -20,6 +20,7 @@
 //!   master's node ID.
 //! - `pause_ms`: for how long a majority's data loss would pause locks.
 //! - `max_ttl_note`: present only while the primaries store a higher `max_ttl_ms` than this proxy has.
+//! - `youth_note`: present only while the set is too young for `max_long_ttl_ms`.
 //! - `warning`: present only if the last `RPRIMARIES CHECK` found that a replica can block this Dragonfly.
 //! - `disk`: present only with `trust_disk`. It shows whether a restart would be trusted, or why not.
 //!
@@ -34,8 +35,8 @@
 //! - `BEGIN` plans a recovery. It returns `planned`, the plan with up to ten locks that may be held, and a confirmation
 //!   code.
 //! - `BEGIN confirmation` executes the plan. It returns `begun`, or `blocked` if the plan has changed or is not needed.
-//! - `BEGIN NOW [confirmation]` also ends the set's wait. It has the same replies, and `done` if a quorum votes
-//!   already.
+//! - `BEGIN NOW [confirmation]` also ends the set's wait, for short and long locks. It has the same replies, and `done`
+//!   if a quorum votes for every ttl already.
 
 use bytes::Bytes;
 use redlock_resp::Reply;

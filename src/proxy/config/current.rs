@@ -1,34 +1,15 @@
 //! The limits for a client's requests.
 
-use redlock_locks::primary::MaxTtl;
 use redlock_resp::RequestLimits;
 
 use super::{Config, Limits};
 use crate::command::CommandLimits;
 use crate::router::SessionMode;
 
-/// The limits for the arguments of lock commands. The longest ttl also depends on what the primaries store.
-#[derive(Clone)]
-pub(crate) struct CurrentLimits {
-    configured: CommandLimits,
-    max_ttl: MaxTtl,
-}
-
-impl CurrentLimits {
-    pub(crate) fn new(config: &Config, max_ttl: MaxTtl) -> Self {
-        let configured = CommandLimits::new(config.limits.key_bytes, config.max_ttl, config.drift, config.max_wait);
-        Self { configured, max_ttl }
-    }
-
-    /// Applies the reloadable settings.
-    pub(crate) fn reconfigured(&self, config: &Config) -> Self {
-        let configured =
-            CommandLimits { key_bytes: config.limits.key_bytes, max_wait: config.max_wait, ..self.configured };
-        Self { configured, max_ttl: self.max_ttl.clone() }
-    }
-
-    pub(crate) fn get(&self) -> CommandLimits {
-        CommandLimits { max_ttl: self.max_ttl.ttl(), configured_max_ttl: self.max_ttl.configured(), ..self.configured }
+impl Config {
+    /// Returns the limits for the arguments of lock commands.
+    pub(crate) fn command_limits(&self) -> CommandLimits {
+        CommandLimits::new(self.limits.key_bytes, self.max_long_ttl, self.drift, self.max_wait)
     }
 }
 

@@ -297,8 +297,11 @@ keys! {
     KEY_PREFIX: Special = "key_prefix", "", Special(Kind::Text(limits::KEY_PREFIX_BYTES)),
         "Prefix of every key that the proxy stores on the primaries. Clients never see it.";
     MAX_TTL_MS: Integer = "max_ttl_ms", "milliseconds", Integer::within(limits::MAX_TTL_MS, limits::MAX_TTL_MS_DEFAULT),
-        "Maximum ttl that a client may request. It also sets the length of a quarantine. If set, it raises the \
-         value that the primaries store; the default never does.";
+        "For how long all locks pause after a majority's data loss. A lock with a longer ttl pauses for that ttl. If set, it \
+         raises the value that the primaries store; the default never does.";
+    MAX_LONG_TTL_MS: Integer = "max_long_ttl_ms", "milliseconds",
+        Integer::within(limits::MAX_LONG_TTL_MS, *limits::MAX_LONG_TTL_MS.end()),
+        "Maximum ttl that a client may request.";
     MAX_WAIT_MS: Integer = "max_wait_ms", "milliseconds", Integer::within(limits::MAX_WAIT_MS, limits::MAX_WAIT_MS_DEFAULT),
         "Maximum WAIT time that a client may request.";
     ATTEMPTS: Integer = "attempts", "attempts", Integer::within(limits::ATTEMPTS, limits::ATTEMPTS_DEFAULT),

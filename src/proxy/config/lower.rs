@@ -14,6 +14,7 @@ impl From<&Config> for PrimariesConfig {
             quorum: config.quorum,
             key_prefix: config.key_prefix.clone(),
             max_ttl: config.max_ttl,
+            max_long_ttl: config.max_long_ttl,
             is_max_ttl_explicit: config.is_max_ttl_explicit,
             drift: config.drift,
             node_timeout: config.node_timeout,

@@ -54,6 +54,11 @@ pub const STATS: &[Stat] = &[
         read: |view, snapshot| Value::Number(view.is_ready(snapshot).into()),
     },
     Stat {
+        name: "young_seconds",
+        help: "For how long the set is too young for the longest ttl, since it is new or may have lost long locks.",
+        read: |_, snapshot| Value::Number(snapshot.youth.map_or(0, |youth| youth.left.as_secs() + 1)),
+    },
+    Stat {
         name: "primaries",
         help: "Primaries that are configured.",
         read: |_, snapshot| number(snapshot.primaries.len()),

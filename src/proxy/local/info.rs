@@ -183,6 +183,7 @@ fn described(primary: &PrimarySnapshot, snapshot: &Snapshot, view: &ServerView<'
         (bulk("pause_ms"), snapshot.pause.map_or(Reply::Null, |pause| integer(pause.as_millis()))),
     ];
     fields.extend(snapshot.max_ttl_excess.map(|excess| (bulk("max_ttl_note"), text(&excess.to_string()))));
+    fields.extend(snapshot.youth.map(|youth| (bulk("youth_note"), text(&youth.to_string()))));
     fields.extend(primary.disk.as_ref().map(|disk| (bulk("disk"), text(&disk.to_string()))));
     fields.extend(primary.may_block.then(|| (bulk("warning"), bulk(MAY_BLOCK))));
     Reply::Map(fields)

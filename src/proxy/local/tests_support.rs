@@ -140,6 +140,7 @@ fn snapshot() -> Snapshot {
         ready: true,
         keeps_locks: false,
         wait: None,
+        youth: None,
         obstacles: Vec::new(),
     }
 }

@@ -61,7 +61,8 @@ pub(crate) use self::replies::Received;
 use self::replies::ReplyBuffer;
 pub(crate) use self::requests::RelayStep;
 use crate::command::CommandError;
-use crate::config::{CurrentLimits, Limits};
+use crate::command::CommandLimits;
+use crate::config::Limits;
 use crate::local::Connection;
 use crate::relay::{
     ConfiguredPassword, ConnectOptions, Credentials, Line, Lines, MonitorFilter, OpenError, Opened, Opening, Upstreams,
@@ -109,7 +110,7 @@ impl RelayEvent {
 /// The parts of a client's session that are read, but not changed, while its requests are forwarded to the upstream.
 pub(crate) struct SessionView<'a> {
     pub(crate) limits: &'a Limits,
-    pub(crate) command_limits: &'a CurrentLimits,
+    pub(crate) command_limits: &'a CommandLimits,
     pub(crate) counters: &'a Counters,
     /// Sees the relayed requests of a client that has no interceptor.
     pub(crate) observer: &'a dyn Observe,

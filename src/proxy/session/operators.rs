@@ -11,6 +11,7 @@ mod objections;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use redlock_core::members::Waiver;
 use redlock_locks::coordinator::{ClientPresence, Coordinator, Released};
 use redlock_locks::set::Applied;
 use redlock_locks::set::health::{Cause, Obstacle};
@@ -79,7 +80,8 @@ pub(super) async fn apply_primaries(
     };
 
     let mut sentence = applied.to_string();
-    if matches!(applied, Applied::Planned(..) | Applied::PlannedNow(..)) {
+    // While a quorum votes, the locks that can be listed are not at risk.
+    if matches!(applied, Applied::Planned(..) | Applied::PlannedNow(Waiver { is_for_long_locks: false, .. }, _)) {
         match Box::pin(listing::sample(PLAN_LISTED_LOCKS, user, service, presence)).await {
             Some(locks) => sentence += &name_locks(&locks),
             None => sentence += UNFINISHED_SEARCH,

@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use redlock_core::lock::{Moment, Resource};
 use redlock_locks::clock::Clock;
 use redlock_locks::coordinator::{Coordinator, Grant};
-use redlock_locks::primary::MaxTtl;
 use redlock_locks::set::Primaries;
 use redlock_metrics::counters::Counters;
 use redlock_metrics::latency::Latency;
@@ -22,8 +21,9 @@ use super::accept::ConnectionPermits;
 use super::operators::{Details, Objections};
 use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
+use crate::command::CommandLimits;
 use crate::command::{CommandError, LockCommand};
-use crate::config::{Address, Config, CurrentLimits, Limits, Tcp, Users};
+use crate::config::{Address, Config, Limits, Tcp, Users};
 use crate::drain::Drain;
 use crate::interception::Interception;
 use crate::limits::{DRAIN_CLOSING, DRAIN_IDLE_FRACTION, UNUSUAL_TTL_MS};
@@ -50,7 +50,7 @@ pub struct Service {
     /// How long even an active client may stay connected once the drain has begun.
     pub(crate) drain_deadline: Duration,
     pub(crate) limits: Limits,
-    pub(super) command_limits: CurrentLimits,
+    pub(super) command_limits: CommandLimits,
     pub(crate) tcp: Tcp,
     /// The upstream connections; `None` if the proxy serves only locks.
     pub(crate) upstreams: Option<Arc<Upstreams>>,
@@ -114,7 +114,6 @@ impl Service {
         counters: Arc<Counters>,
         drain: Drain,
         server_info: ServerInfo,
-        max_ttl: MaxTtl,
         primaries: impl Fn() -> Snapshot + Send + Sync + 'static,
     ) -> Arc<Self> {
         let drain_idle_timeout = config.shutdown_grace / DRAIN_IDLE_FRACTION;
@@ -138,7 +137,7 @@ impl Service {
             drain_idle_timeout,
             drain_deadline: config.shutdown_grace.saturating_sub(DRAIN_CLOSING.min(drain_idle_timeout)),
             limits: config.limits,
-            command_limits: CurrentLimits::new(config, max_ttl),
+            command_limits: config.command_limits(),
             tcp: config.tcp,
             main_upstreams: upstreams.clone(),
             upstreams,
@@ -218,7 +217,7 @@ impl Service {
         self.replace_users(config.all_users());
         Arc::new(Self {
             limits: config.limits,
-            command_limits: self.command_limits.reconfigured(config),
+            command_limits: config.command_limits(),
             interception: self.interception.with_limits(config.limits),
             rbreak: config.rbreak,
             lends_credentials: config.lends_credentials(),

@@ -328,13 +328,14 @@ impl Proxy {
             ready: true,
             keeps_locks: false,
             wait: None,
+            youth: None,
             obstacles: Vec::new(),
         };
         let max_ttl = MaxTtl::new(&config);
         let upstreams = Upstreams::new(&config, &counters).map(|it| Arc::new(it.beside(&coordinator)));
         let interception = Adoption::new(&config, &coordinator, &counters, &max_ttl, upstreams.clone());
         let backends = Backends { coordinator, upstreams, interception };
-        let service = Service::new(&config, backends, counters, Drain::default(), server_info, max_ttl, snapshot);
+        let service = Service::new(&config, backends, counters, Drain::default(), server_info, snapshot);
         let listener = Listener::bind(&config.listen[0].address).await.expect("a free port");
         let address = listener.local_address().expect("a bound address");
         let services = watch::Sender::new(Arc::clone(&service)).subscribe();

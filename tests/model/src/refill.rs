@@ -341,6 +341,7 @@ impl Refill {
                     server.records[usize::from(token == self.token(1))] = 0;
                 }
                 Edit::Prolong(_) | Edit::ProlongReader(..) => unreachable!("the target is not intact"),
+                Edit::Offer(..) | Edit::OfferReader(..) => unreachable!("the copy is not partial"),
                 Edit::Raise(..) | Edit::Promise(_) => unreachable!("the name is a lock's"),
             }
         }

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use redlock_locks::lock::{
-    AcquireVote, ExtendVote, FenceNumber, Holder, Moment, NodeId, Quorum, RaiseVote, RecordCheck, ReleaseVote,
+    AcquireVote, ExtendVote, FenceNumber, Holder, Moment, NodeId, NodeSet, Quorum, RaiseVote, RecordCheck, ReleaseVote,
     RepairStep, RepairVote, Resource, Token, Ttl,
 };
-use redlock_locks::primary::members::{Grace, SetWait};
+use redlock_locks::primary::members::{Grace, Maturity, SetWait};
 use redlock_locks::primary::operation::{CounterRaise, Repair};
 use redlock_locks::primary::{Ballot, LockNode, NoVoteReason, Operation, Ticket, Vote, WallClock};
 use redlock_locks::set::LockSet;
@@ -67,7 +67,9 @@ impl LockSet for WithoutGrantDelay {
         fn want_grace();
         fn wait() -> Option<SetWait>;
         fn quorum() -> Option<Quorum>;
-        fn max_ttl() -> Option<Ttl>;
+        fn longest_short_ttl() -> Ttl;
+        fn maturity() -> Option<Maturity>;
+        fn complete_members() -> NodeSet;
         fn not_configured() -> Vec<String>;
     }
 }

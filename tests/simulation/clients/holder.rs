@@ -115,7 +115,7 @@ impl Actor {
         });
         sleep(last_chance.unwrap_or(0).saturating_sub(now())).await;
 
-        let ttl = proxy.adopted.longest_adopted(proxy.max_ttl.ttl());
+        let ttl = proxy.max_ttl.ttl().as_millis();
         let grant = held.grant;
         with(|world| world.ledger.grants[grant].is_lost = true);
         let renew = |command: Command| command.extend(Ttl::clamped(ttl), None, None);

@@ -43,10 +43,12 @@ impl Attempt {
     pub(super) fn new(client: Client, proxy: Proxy, presence: Arc<ClientPresence>, command: u64) -> Self {
         // In a routine world, applications use a longer ttl only after it has been raised on every proxy.
         let others = with(|world| if world.setup.is_routine { world.proxies(0) } else { Vec::new() });
-        let limit = others.iter().map(|it| it.max_ttl.ttl()).fold(proxy.max_ttl.ttl(), Ttl::min);
-        let longest =
-            if client.kind == Kind::Adopted { proxy.adopted.longest_adopted(limit) } else { limit.as_millis() };
-        let ttl = if client.ttl == 0 { longest } else { client.ttl.min(longest) };
+        let longest_short = others.iter().map(|it| it.max_ttl.ttl()).fold(proxy.max_ttl.ttl(), Ttl::min).as_millis();
+        let ttl = match client.ttl {
+            0 => longest_short,
+            ttl if client.is_long => ttl,
+            ttl => ttl.min(longest_short),
+        };
         Self { request: with(|world| world.asked(client, proxy.process, ttl)), client, proxy, presence, ttl, command }
     }
 
@@ -185,5 +187,5 @@ pub(super) fn adopt() -> Adopt {
 pub(super) async fn serve(proxy: &Proxy, client: &Arc<ClientPresence>, words: &[&[u8]]) -> Result<Served, Unserved> {
     let words: Vec<Bytes> = words.iter().copied().map(Bytes::copy_from_slice).collect();
     let code = adopt().read(&words, 64, &ScriptTexts::default()).expect("lock code");
-    Box::pin(proxy.adopted.serve(&code, proxy.max_ttl.ttl(), client)).await
+    Box::pin(proxy.adopted.serve(&code, proxy.max_ttl.long(), client)).await
 }

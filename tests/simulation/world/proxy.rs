@@ -346,6 +346,7 @@ impl World {
         let (mut tasks, starting) = (JoinSet::new(), Arc::clone(&primaries));
         tasks.spawn(clock.host(Arc::clone(&coordinator).run_renewals()));
         tasks.spawn(clock.host(Arc::clone(&adopted).watch_for_stalls()));
+        let keeper = Arc::clone(&coordinator);
         tasks.spawn(clock.host(async move {
             let settled = async {
                 starting.settled().await;
@@ -355,9 +356,8 @@ impl World {
             let _ = timeout(config.connect_timeout, settled).await;
             let _ = timeout(config.connect_timeout, starting.settled()).await;
             with(|world| world.processes[process].is_ready = true);
-            starting.report_waits().await;
-            // The subscriptions last as long as this task.
-            std::future::pending::<()>().await;
+            // This never ends, so the subscriptions last as long as the task.
+            tokio::join!(Arc::clone(&starting).report_waits(), keeper.keep_long_locks_even(starting));
         }));
         let proxy = Proxy { for_newcomers, ..Proxy::new(process, machine, &primaries, adopted) };
         self.processes[process].engine = Some((proxy, primaries, tasks));

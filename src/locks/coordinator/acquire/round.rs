@@ -15,7 +15,6 @@ use super::hints::Hints;
 use crate::clock::Clock;
 use crate::coordinator::keeping::repair::{Origin, Repairable};
 use crate::coordinator::reporting::no_quorum::is_transient;
-use crate::limits::ROUND_MAX_DURATION;
 use crate::lock::{
     AcquireStep, AcquireTally, AcquireVerdict, AcquireVote, Drift, Fence, FenceNumber, FenceStep, Forecast, Holder,
     InspectVote, Moment, NodeId, NodeSet, Owner, Quorum, RaiseVote, TakeOverVote, Ttl, Validity,
@@ -29,6 +28,8 @@ pub struct ValidityWindow {
     pub started: Moment,
     pub ttl: Ttl,
     pub drift: Drift,
+    /// For how long votes count.
+    pub round: Duration,
 }
 
 impl ValidityWindow {
@@ -37,10 +38,10 @@ impl ValidityWindow {
         Validity::at(now, self.started, self.ttl, self.drift)
     }
 
-    /// Returns whether the lock operation has been running for longer than `ROUND_MAX_DURATION`. The primaries' votes
+    /// Returns whether the lock operation has been running for longer than a round may. The primaries' votes
     /// no longer count then, even if the lock would still be valid.
     pub(crate) fn is_overdue(&self, now: Moment) -> bool {
-        now > self.started.after(ROUND_MAX_DURATION)
+        now > self.started.after(self.round)
     }
 }
 
@@ -379,7 +380,7 @@ impl AcquireState {
 
     /// Updates the attempt's state from the votes so far. Returns the verdict, or `Abandoned` if there is none yet.
     fn poll(&mut self, round: &AcquireRound) -> AcquireVerdict {
-        let ValidityWindow { started, ttl, drift } = round.window;
+        let ValidityWindow { started, ttl, drift, .. } = round.window;
         match self.core.poll(round.clock.now(), started, ttl, drift) {
             AcquireStep::Wait => {}
             AcquireStep::TakeOver(found) => self.to_take_over.extend(found),

@@ -126,7 +126,7 @@ pub(crate) struct Extending {
 
 impl Extending {
     fn verdict(&mut self) -> Option<ExtendVerdict> {
-        let ValidityWindow { started, ttl, drift } = self.window;
+        let ValidityWindow { started, ttl, drift, .. } = self.window;
         let now = self.clock.now();
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             self.votes.void_reclaims();
@@ -270,12 +270,20 @@ impl Coordinator {
             return self.lose(lease, &resource, &token);
         }
 
-        let (round, verdict) = self.extend_records(&resource, &token, ttl, retry.into()).await;
+        let retry = retry.into();
+        if let (Err(reason), Retry::Briefly | Retry::Wait(_)) = (self.check_age(ttl), &retry) {
+            self.counters.rextend_noquorum.increment();
+            return Extended::NoQuorum(reason);
+        }
+
+        let (round, verdict) = self.extend_records(&resource, &token, ttl, retry).await;
         let window = round.with(|extending| extending.window);
         match verdict {
             ExtendVerdict::Extended => {
                 let extension = round.extension();
-                if lease.as_ref().is_some_and(|lease| self.extended_bound(lease, extension) && lease.belongs_to(caller))
+                if lease
+                    .as_ref()
+                    .is_some_and(|lease| self.extended_bound(lease, extension, ttl) && lease.belongs_to(caller))
                 {
                     self.counters.rextend_lost.increment();
                     return Extended::Lost;
@@ -504,7 +512,8 @@ impl Coordinator {
         }
     }
 
-    /// `deadline` must be the end of the holder's validity, since it permits a reclaim.
+    /// `deadline` must be the end of the holder's validity, since it permits a reclaim. Such a holder renews again, so its
+    /// ttl is cut instead of being refused.
     fn submit_round(
         self: &Arc<Self>,
         (resource, token): (Resource, Token),
@@ -513,8 +522,10 @@ impl Coordinator {
         deadline: Option<Moment>,
         pass: Pass,
     ) -> ExtendRound {
-        // The ttl may have been chosen before the set's limit was known or lowered.
-        let ttl = self.set.max_ttl().map_or(ttl, |max_ttl| max_ttl.min(ttl));
+        let ttl = if deadline.is_some() { self.cut_to_age(ttl) } else { ttl };
+        if self.is_long(ttl) && !token.is_shared() && !resource.is_permit() {
+            self.keep_counter(&resource, ttl);
+        }
         let now = self.clock.now();
         let extending = |quorum| Extending {
             votes: ExtendTally::new(quorum),

@@ -39,8 +39,9 @@ use crate::coordinator::reporting::holds::Releaser;
 use crate::coordinator::{Coordinator, NoQuorum};
 use crate::limits::RENEWAL_SLACK;
 use crate::lock::{
-    Confirmed, DeleteReason, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token,
+    Confirmed, DeleteReason, Lease, LeaseStep, Moment, NodeSet, Packed, ReleaseVerdict, Resource, Token, Ttl,
 };
+use crate::primary::Voters;
 
 /// The bits of a key in `Leases::listening` that tell the locks of one name apart.
 const NUMBER_MASK: u64 = (1 << 40) - 1;
@@ -599,6 +600,17 @@ impl Coordinator {
         }
     }
 
+    /// Finds out for how long an earlier grant of the same owner may rely on the records that this lock has taken over.
+    pub(crate) fn read_inherited(self: &Arc<Self>, held: &Arc<BoundLock>) {
+        let (coordinator, held) = (Arc::clone(self), Arc::clone(held));
+        let read = self.read_records(&held.name.unpack().0, |seen, _| seen.holder().is_some(), Voters::Sound);
+        self.spawn(async move {
+            let left = read.answer(|records| records.inspect.remaining()).await;
+            let end = left.map_or(Moment::END, |left| coordinator.clock.now().after(left));
+            held.lock().lease.inherit_until(end);
+        });
+    }
+
     /// Stops renewing a session lock and unregisters it, without deleting its records. Returns false if it had already
     /// ended or been lost.
     pub(crate) fn end_lease(&self, held: &Arc<BoundLock>) -> bool {
@@ -655,7 +667,7 @@ impl Coordinator {
 
     /// Records that a client has extended a session lock with REXTEND. Returns true if the lock was lost in the
     /// meantime.
-    pub(crate) fn extended_bound(&self, held: &Arc<BoundLock>, extension: Confirmed) -> bool {
+    pub(crate) fn extended_bound(&self, held: &Arc<BoundLock>, extension: Confirmed, asked: Ttl) -> bool {
         let mut state = held.lock();
         let is_lost = state.lease.extended(extension, self.clock.now(), &self.lease_rules());
         if is_lost {
@@ -663,6 +675,7 @@ impl Coordinator {
             self.report_loss(held, "an extension came too late");
             return true;
         }
+        state.lease.keep_asking_for(asked);
         if state.rate > 0 {
             self.update_demand(&mut state);
         }

@@ -202,9 +202,6 @@ impl Coordinator {
                 self.keeping.leases.set_timer_at(held, &mut state, retry);
             }
             LeaseStep::Renew => {
-                if let Some(max_ttl) = self.set.max_ttl() {
-                    state.lease.limit_ttl(max_ttl);
-                }
                 let ttl = state.lease.begin_renewal(now);
                 if load.is_overloaded() {
                     state.lease.postpone();

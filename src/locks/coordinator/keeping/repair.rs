@@ -554,7 +554,13 @@ impl Repair {
         complete_or(&read, |records| latest(&records.inspect).is_some()).await;
 
         let (record, left) = read.with(|records| latest(&records.inspect))?;
-        Some((record.token(), coordinator.clock.now().after(self.bounds().outlast(left) + SafetyBounds::PROMPT)))
+        Some((
+            record.token(),
+            coordinator
+                .clock
+                .now()
+                .after(left + 2 * self.bounds().drift.for_adopted().during(left) + SafetyBounds::PROMPT),
+        ))
     }
 
     fn original(&self, record: Token, read: &SingleRound<RepairTally>, asked: Moment, left: Duration) -> Original {

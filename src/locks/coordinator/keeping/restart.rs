@@ -15,11 +15,11 @@ use tokio::time::sleep;
 use super::repair::Repairable;
 use crate::coordinator::Coordinator;
 use crate::limits::{CHECKED_LOCKS, REPAIR_DELAY, RESCUE_TIME};
-use crate::lock::stray::{Suspicion, outlasts_lock};
-use crate::lock::{Moment, NodeSet, RepairTally, SafetyBounds, Token, Ttl};
+use crate::lock::stray::{Suspicion, has_missed_extension, outlasts_lock};
+use crate::lock::{ExtendVote, Moment, NodeId, NodeSet, Quorum, RepairTally, Resource, SafetyBounds, Token, Ttl};
 use crate::log::text;
-use crate::primary::Voters;
-use crate::primary::operation::Successor;
+use crate::primary::operation::{Extend, Successor};
+use crate::primary::{Count, SingleRound, Voters};
 use crate::set::Primaries;
 use crate::set::health::{Cause, Obstacle};
 
@@ -37,6 +37,19 @@ struct Uneven {
     suspicion: Option<Suspicion>,
     /// When its record expires, if that is a stray or will be one.
     stray_left: Option<Duration>,
+    /// Whether an operator has asked for the check.
+    is_requested: bool,
+}
+
+/// The tally of an extension that grants nothing.
+struct Unheeded;
+
+impl Count for Unheeded {
+    type Vote = ExtendVote;
+
+    fn count(&mut self, _node: NodeId, _vote: ExtendVote, _quorum: Quorum) -> bool {
+        false
+    }
 }
 
 impl Coordinator {
@@ -58,16 +71,37 @@ impl Coordinator {
     /// Also returns whether it has found a stray in two reads.
     async fn scan_and_repair(self: &Arc<Self>, primaries: &Primaries) -> (Vec<Obstacle>, bool) {
         let obstacles = primaries.rehearse().await;
-        let uneven = |(resource, token)| Uneven {
-            lock: Repairable { coordinator: Arc::clone(self), resource, token },
-            suspicion: None,
-            stray_left: None,
-        };
-        let mut locks: Vec<_> = primaries.uneven_records().into_iter().map(uneven).collect();
+        let locks = self.uneven(primaries.uneven_records(), true);
         if locks.is_empty() || obstacles.iter().any(|obstacle| obstacle.cause == Cause::FewVotes) {
             return (obstacles, false);
         }
 
+        let (locks, has_awaited_stray) = self.even_out(locks).await;
+        let mut obstacles = primaries.judge(false).obstacles;
+        let (strays, locks): (Vec<_>, Vec<_>) = locks.into_iter().partition(|lock| lock.stray_left.is_some());
+        obstacles.extend(report_locks(&locks).into_iter().chain(report_strays(&strays)));
+        (obstacles, has_awaited_stray)
+    }
+
+    /// Does the same for the long locks alone, and returns whether nothing is left to do.
+    pub(super) async fn even_out_long_locks(self: &Arc<Self>, primaries: &Primaries) -> bool {
+        let Some(records) = primaries.uneven_long_locks().await else { return false };
+        let (locks, has_awaited_stray) = self.even_out(self.uneven(records, false)).await;
+        locks.is_empty() && !has_awaited_stray
+    }
+
+    fn uneven(self: &Arc<Self>, records: Vec<(Resource, Token)>, is_requested: bool) -> Vec<Uneven> {
+        let uneven = |(resource, token)| Uneven {
+            lock: Repairable { coordinator: Arc::clone(self), resource, token },
+            suspicion: None,
+            stray_left: None,
+            is_requested,
+        };
+        records.into_iter().map(uneven).collect()
+    }
+
+    /// Returns the locks that are still uneven, and whether it has found a stray in two reads.
+    async fn even_out(&self, mut locks: Vec<Uneven>) -> (Vec<Uneven>, bool) {
         let mut give_up = None;
         let mut has_awaited_stray = false;
         while !locks.is_empty() && give_up.is_none_or(|at| self.clock.now() < at) {
@@ -81,11 +115,7 @@ impl Coordinator {
             // A stray may be in the way of a repair.
             give_up.get_or_insert(self.clock.now().after(SafetyBounds::ROUND + RESCUE_TIME));
         }
-
-        let mut obstacles = primaries.judge(false).obstacles;
-        let (strays, locks): (Vec<_>, Vec<_>) = locks.into_iter().partition(|lock| lock.stray_left.is_some());
-        obstacles.extend(report_locks(&locks).into_iter().chain(report_strays(&strays)));
-        (obstacles, has_awaited_stray)
+        (locks, has_awaited_stray)
     }
 }
 
@@ -102,6 +132,7 @@ impl Uneven {
             // Shortening that record is unsafe, since a renewal may rely on it.
             self.lock.clone().follow();
         }
+        self.extend_short_records(&found);
         self.stray_left = found.longest().filter(|_| self.is_leftover(&found));
 
         let is_missing = found.is_obstructed() || !found.vacant().is_empty();
@@ -119,17 +150,36 @@ impl Uneven {
         if found.held_for().is_some() {
             self.suspicion = None;
             self.lock.clone().repair(found.vacant(), None);
-        } else {
+        } else if self.is_requested || found.unknown().is_empty() {
             self.lock.clone().rescue();
+        } else {
+            // A release that has missed a member leaves the same records.
+            return None;
         }
         Some(self)
     }
 
-    /// Whether the record is a stray, or outlasts its lock by more than a copy does.
+    /// Repeats a long extension on the members that have missed it. An adopted lock may have been shortened instead.
+    fn extend_short_records(&self, found: &RepairTally) {
+        let Repairable { coordinator, resource, token } = &self.lock;
+        let Some(lock_left) = found.held_for().filter(|_| Token::value_in(token.as_bytes()).is_none()) else { return };
+        let is_short = |left| has_missed_extension(left, lock_left, coordinator.longest_short_record());
+        let nodes: NodeSet = found.quorum().nodes().filter(|node| found.left_on(*node).is_some_and(is_short)).collect();
+
+        let ttl = Ttl::clamped(lock_left.as_millis().try_into().unwrap_or(u64::MAX));
+        let round = SingleRound::awaiting(nodes, Unheeded, found.quorum());
+        for node in nodes.iter() {
+            let extend = Extend { resource: resource.clone(), token: token.clone(), ttl, ticket: round.ticket(node) };
+            coordinator.nodes[node.index()].submit(extend.into(), SafetyBounds::ROUND);
+        }
+    }
+
+    /// Whether the record is a stray, or outlasts its short lock by more than a copy does. Nobody could wait for a long one.
     fn is_leftover(&self, found: &RepairTally) -> bool {
         let coordinator = &self.lock.coordinator;
         let of_copies = COPIES * coordinator.rules.bounds().drift.during(coordinator.longest_short_record());
         let lefts = found.longest().zip(found.stray_in());
+        let lefts = lefts.filter(|(_, lock_left)| *lock_left <= coordinator.longest_short_record());
         lefts.is_some_and(|(longest, lock_left)| lock_left.is_zero() || outlasts_lock(longest, lock_left + of_copies))
     }
 

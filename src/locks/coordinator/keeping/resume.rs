@@ -41,7 +41,8 @@ impl Coordinator {
         (session, Binding { notify }): (Arc<LockSession>, Binding),
     ) -> Result<Extended, ReserveError> {
         let caller = Some(Arc::clone(&session));
-        let mut extended = Arc::clone(&self).extend_on(caller, resource.clone(), token.clone(), ttl, retry).await;
+        let first_ttl = self.cut_to_age(ttl);
+        let mut extended = Arc::clone(&self).extend_on(caller, resource.clone(), token.clone(), first_ttl, retry).await;
         let Extended::Extended(extension) = &mut extended else { return Ok(extended) };
 
         let _turn = self.keeping.leases.resuming.lock();
@@ -53,7 +54,10 @@ impl Coordinator {
         let previous = self.lease_for(Some(&session), &resource, &token);
         match previous.as_ref().filter(|held| held.belongs_to(Some(&session))) {
             Some(held) if held.lock().lease.is_lost() => return Ok(Extended::Lost),
-            Some(held) if held.notify == notify => return Ok(extended),
+            Some(held) if held.notify == notify => {
+                held.lock().lease.keep_asking_for(ttl);
+                return Ok(extended);
+            }
             // The close of the previous connection would release the lock under its holder.
             None if self.rules.sessions.release_on_close => return Err(ReserveError::ReleaseOnClose),
             _ if self.queues.is_closed() => return Err(ReserveError::ShuttingDown),
@@ -67,7 +71,8 @@ impl Coordinator {
             // Another thread may have ended it, and not yet unregistered it.
             self.keeping.leases.forget(&previous);
         }
-        let lease = Lease::offered(extension.round.extension(), NodeSet::EMPTY, &self.lease_rules());
+        let mut lease = Lease::offered(extension.round.extension(), NodeSet::EMPTY, &self.lease_rules());
+        lease.keep_asking_for(ttl);
         let held = self.keeping.leases.bind(Packed::new(&resource, &token), lease, slot, notify);
         held.set_granted_at(granted_at);
         if let Some(heir) = heir {

@@ -147,7 +147,7 @@ impl Repairable {
         complete_or(&read, |found| found.stray_in().is_some()).await;
 
         let found = read.with(RepairTally::clone);
-        let lock_left = found.stray_in()?;
+        let lock_left = found.stray_in().filter(|left| !left.is_zero() || self.is_lacked_by_quorum(&found))?;
         if self.pursue_stray(suspicion, &found, asked).await {
             return None;
         }
@@ -167,7 +167,7 @@ impl Repairable {
         suspicion.take_if(|suspicion| !suspicion.stands(found, now));
         let suspicion = suspicion.get_or_insert_with(|| Suspicion::new(found.clone(), asked, now));
 
-        if found.stray_in() != Some(Duration::ZERO) || asked < suspicion.bar_at() {
+        if found.stray_in() != Some(Duration::ZERO) || !self.is_lacked_by_quorum(found) || asked < suspicion.bar_at() {
             return false;
         }
         if asked < suspicion.delete_at(bounds) {
@@ -187,11 +187,15 @@ impl Repairable {
 
     /// Writes tombstones on the members that lacked the record. Returns whether a quorum has one, and still lacks it.
     async fn bar(&self, found: &RepairTally) -> bool {
-        let left = found.longest().map(|left| left.min(self.coordinator.longest_short_record()));
-        let life_ms = self.coordinator.tombstone_ttl(left).as_millis().cast_signed();
+        let life_ms = self.coordinator.tombstone_ttl(found.longest()).as_millis().cast_signed();
 
         let barred = self.ask(found.lacking(), RepairStep::Bar { life_ms }, 0).await;
-        barred.quorum() == found.quorum() && barred.lacking().len() >= found.quorum().needed()
+        barred.quorum() == found.quorum() && self.is_lacked_by_quorum(&barred)
+    }
+
+    /// A member that is not complete may have lost a long lock, of which the record is the last copy.
+    fn is_lacked_by_quorum(&self, found: &RepairTally) -> bool {
+        found.lacking().intersection(self.coordinator.set.complete_members()).len() >= found.quorum().needed()
     }
 }
 

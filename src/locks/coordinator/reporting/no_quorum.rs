@@ -6,7 +6,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::acquire::round::AcquireRound;
 use crate::limits::NOQUORUM_LINE_BYTES;
 use crate::lock::{AcquireVerdict, NodeId, NodeSet, Outlook, Quorum, Ttl};
-use crate::primary::members::{SetWait, WaitCause};
+use crate::primary::members::{SetWait, WaitCause, Youth};
 use crate::primary::{NoVoteReason, NoVoteReasons, QuarantineReason};
 
 /// Why a lock command fails with `NOQUORUM` even though a quorum of primaries replied.
@@ -41,7 +41,9 @@ fn outlook_of(no_votes: &NoVoteReasons, quorum: Quorum) -> Outlook {
     let count = |is_meant: fn(&&NoVoteReason) -> bool| no_votes.iter().flatten().filter(is_meant).count();
     let missing = count(|_| true);
     let silent = count(|reason| matches!(reason, NoVoteReason::TimedOut(_)));
-    let refusing = count(|reason| matches!(reason, NoVoteReason::OutOfMemory | NoVoteReason::AuthenticationFailed));
+    let refusing = count(|reason| {
+        matches!(reason, NoVoteReason::OutOfMemory | NoVoteReason::Young(_) | NoVoteReason::AuthenticationFailed)
+    });
     if refusing == missing || refusing >= quorum.blocking() {
         Outlook::Lasting
     } else if silent > 0 && missing - silent < quorum.blocking() {
@@ -96,9 +98,9 @@ impl NoQuorum {
         Self { line: line.to_owned(), is_transient: false, is_busy: false, outlook: Outlook::Lasting }
     }
 
-    /// Returns the error for a request whose ttl turned out to exceed the set's limit.
-    pub(crate) fn ttl_above(max_ttl: Ttl) -> Self {
-        let line = format!("NOQUORUM the set's max_ttl_ms is now {}; ask for a shorter ttl", max_ttl.as_millis());
+    /// Returns the error for a long ttl, for which the members are too young.
+    pub(crate) fn young(youth: Youth) -> Self {
+        let line = format!("NOQUORUM {youth}");
         Self { line, is_transient: false, is_busy: false, outlook: Outlook::Lasting }
     }
 

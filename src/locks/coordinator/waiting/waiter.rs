@@ -251,6 +251,11 @@ impl<'a> Waiter<'a> {
     }
 
     async fn attempt(&mut self, reserved: usize) -> ControlFlow<Waited> {
+        // The set may have become young during the wait, and shorter requests may be behind this one.
+        if let Err(reason) = self.coordinator.check_age(self.request.ttl) {
+            return Break(self.fail(reason));
+        }
+
         let is_first = std::mem::take(&mut self.is_first);
         self.request.wait = self.coordinator.patience_until(self.deadline);
         let (decided, rounds) = tokio::select! {

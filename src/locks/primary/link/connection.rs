@@ -654,7 +654,11 @@ impl Connection {
         if self.peer.evictions.needs_handshake(&observation, &self.peer.run) {
             return Err(NoVoteReason::ConnectionLost);
         }
-        let discard_reason = members.change(|known| known.end_batch(settings.node, &self.peer.run, &observation)).err();
+        let discard_reason = members.change(|known| {
+            let counts = known.end_batch(settings.node, &self.peer.run, &observation);
+            self.pipeline.maturity = known.maturity_of(settings.node, members.longest_short_ttl());
+            counts.err()
+        });
         match discard_reason {
             None if self.votes.is_ok() => return Ok(None),
             Some(NoVoteReason::Unconfirmed) => return Ok(Some(self.stand_by(NoVoteReason::Unconfirmed))),

@@ -15,6 +15,7 @@ use super::control::Dialect;
 use super::groups::{self, Calls};
 use crate::limits::HOLDER_BYTES;
 use crate::lock::Moment;
+use crate::primary::members::Maturity;
 use crate::primary::operation::{Cancelled, Completion, Replies};
 use crate::primary::status::VoteCounts;
 use crate::primary::{NoVoteReason, Operation};
@@ -154,6 +155,8 @@ pub(crate) enum Event {
 /// A batch's replies are buffered until all have arrived, because the last ones decide whether the others count.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
+    /// The ttls for which the primary is old enough, as of the batch that is being settled.
+    pub(crate) maturity: Maturity,
     dialect: Dialect,
     /// The written batches, oldest first. Each has its own allocation, so no operations are copied when a stalled
     /// server makes this queue grow.
@@ -178,6 +181,7 @@ pub(crate) struct Pipeline {
 impl Pipeline {
     pub(crate) fn new(dialect: Dialect) -> Self {
         Self {
+            maturity: Maturity::UNLIMITED,
             dialect,
             batches: VecDeque::new(),
             open: Batch::default(),
@@ -486,6 +490,7 @@ impl Pipeline {
             discard_reason,
             late,
             oldest_valid_view,
+            maturity: self.maturity,
             votes: &self.votes,
         };
         let completion = queued.operation.exchange_mut().complete(replies);

@@ -135,7 +135,7 @@ impl Exchange for Acquire {
         }
         let vote = if is_script { shared::taken(set) } else { read(set, get) };
         let is_grant = vote == Ok(AcquireVote::Granted);
-        let was_awaited = replies.cast(&mut self.ticket, vote);
+        let was_awaited = replies.cast_for(self.ttl, &mut self.ticket, vote, |_| is_grant);
         if is_grant && !was_awaited && !self.ticket.may_send() { Completion::LateGrant } else { Completion::Done }
     }
 

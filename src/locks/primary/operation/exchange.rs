@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::{CHANNEL, PendingRelease, shared};
-use crate::lock::{FENCE_PREFIX, PERMIT_PREFIX, Resource, Token};
+use crate::lock::{FENCE_PREFIX, PERMIT_PREFIX, Resource, Token, Ttl};
 use crate::primary::link::control::{Dialect, ScriptForm};
+use crate::primary::members::Maturity;
 use crate::primary::reason::{classify, is_no_script, is_wrong_type, unexpected};
 use crate::primary::scripts::{GroupScript, Script, UNDECLARED_KEYS};
 use crate::primary::status::VoteCounts;
@@ -123,6 +124,8 @@ pub(crate) struct Replies<'a> {
     /// The oldest view in whose rounds these replies count as votes. An older round predates a membership change, or
     /// may have counted the vote of a superseded server.
     pub(crate) oldest_valid_view: u32,
+    /// The ttls for which the primary is old enough.
+    pub(crate) maturity: Maturity,
 }
 
 impl Replies<'_> {
@@ -164,6 +167,23 @@ impl Replies<'_> {
             (Ok(vote), None, _) => return self.counted(ticket.cast(vote, None), None),
         };
         self.counted(ticket.cast(vote, Some(reason.clone())), Some(&reason))
+    }
+
+    /// Like [`cast`](Self::cast), for a request that writes a record with this `ttl`. The vote that `has_stored` it counts only
+    /// if the primary is old enough.
+    pub(super) fn cast_for<V: Vote>(
+        &self,
+        ttl: Ttl,
+        ticket: &mut Ticket<V>,
+        vote: Result<V, NoVoteReason>,
+        has_stored: impl Fn(&V) -> bool,
+    ) -> bool {
+        match self.maturity.wait_for(ttl) {
+            Some(left) if self.discard_reason.is_none() && vote.as_ref().is_ok_and(has_stored) => {
+                self.cast(ticket, Err(NoVoteReason::Young(left)))
+            }
+            _ => self.cast(ticket, vote),
+        }
     }
 
     fn counted(&self, is_cast: bool, reason: Option<&NoVoteReason>) -> bool {

@@ -78,7 +78,7 @@ impl Exchange for Extend {
             Answer::Integer(-2) => Err(NoVoteReason::Other("has another kind of holder under the lock's name".into())),
             _ => changed_of(&self.token, &reply, ExtendVote::Extended, ExtendVote::Lacking),
         };
-        replies.cast(&mut self.ticket, vote);
+        replies.cast_for(self.ttl, &mut self.ticket, vote, |vote| *vote == ExtendVote::Extended);
         Completion::Done
     }
 

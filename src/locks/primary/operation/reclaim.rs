@@ -147,8 +147,8 @@ impl Exchange for Reclaim {
         };
         replies.discard_reason.take_if(|reason| matches!(reason, NoVoteReason::InGrace(..)));
         match &mut self.details.1 {
-            ReclaimStep::Renew(_, ticket) | ReclaimStep::Create(_, Some(ticket)) => {
-                replies.cast(ticket, votes.map(|(vote, _)| vote))
+            ReclaimStep::Renew(ttl, ticket) | ReclaimStep::Create(ttl, Some(ticket)) => {
+                replies.cast_for(*ttl, ticket, votes.map(|(vote, _)| vote), |vote| *vote == ExtendVote::Reclaimed)
             }
             ReclaimStep::End(Some(ticket)) => replies.cast(ticket, votes.map(|(_, vote)| vote)),
             ReclaimStep::Create(_, None) | ReclaimStep::End(None) => false,

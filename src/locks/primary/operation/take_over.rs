@@ -87,7 +87,8 @@ impl Exchange for TakeOver {
         if let Some(raise) = &mut self.raise {
             raise.complete(&self.token, &mut replies);
         }
-        replies.cast(&mut self.ticket, changed(&reply, TakeOverVote::TakenOver, TakeOverVote::Changed));
+        let vote = changed(&reply, TakeOverVote::TakenOver, TakeOverVote::Changed);
+        replies.cast_for(self.ttl, &mut self.ticket, vote, |vote| *vote == TakeOverVote::TakenOver);
         Completion::Done
     }
 

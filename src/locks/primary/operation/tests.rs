@@ -51,6 +51,7 @@ const PLAIN: Dialect = Dialect {
 fn answered(operation: &mut Operation, dialect: Dialect, answers: impl IntoIterator<Item = Answer>) -> Completion {
     let mut answers: VecDeque<Answer> = answers.into_iter().collect();
     operation.exchange_mut().complete(Replies {
+        maturity: crate::primary::members::Maturity::UNLIMITED,
         count: answers.len(),
         answers: &mut answers,
         dialect,

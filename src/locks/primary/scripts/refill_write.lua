@@ -7,7 +7,8 @@
 -- ARGV    the expected marker, the prefix of the keys that count as locks whatever they hold, and the maximum length of
 --         a string. Then for each group its kind, its size, and the ttl and the value of each edit. The kinds are `put`
 --         and `delete` for a string, `join` and `leave` for readers, `raise` for a counter, and `keep` for a string
---         without an expiry. `prolong` and `stay` are like `put` and `join`, but only raise an existing expiry
+--         without an expiry. `prolong` and `stay` are like `put` and `join`, but only raise an existing expiry.
+--         `offer` and `visit` are like them too, but leave another record alone
 -- Result  null if the marker differs, otherwise one of the characters below for each group
 
 local adopted = require('lib.adopted')
@@ -17,6 +18,8 @@ local readers = require('lib.readers')
 local tokens = require('lib.tokens')
 
 local WRITTEN, DELETED, UNCHANGED = 'w', 'd', '-'
+-- Another record has kept an offer out.
+local OCCUPIED = 'o'
 -- The key is left alone, and the script stops.
 local NOT_A_LOCK = 'x'
 
@@ -120,13 +123,20 @@ local function edit(key, kind, first, last)
     redis.call('set', key, value)
     return WRITTEN
   end
-  if kind == 'put' and redis.call('set', key, value, 'nx', 'px', ttl) then return WRITTEN end
+  if (kind == 'put' or kind == 'offer') and redis.call('set', key, value, 'nx', 'px', ttl) then return WRITTEN end
   local found = get(key)
   if kind == 'delete' then
     return found == value and redis.call('del', key) and DELETED or UNCHANGED
   end
   if kind == 'raise' then
     return (tonumber(found or 0) or 0) <= tonumber(value) and put(key, value, ttl, found) or UNCHANGED
+  end
+  if kind == 'offer' then
+    return found == value and redis.call('pttl', key) >= 0 and put(key, value, ttl, true) or OCCUPIED
+  end
+  if kind == 'visit' then
+    if found and (not is_lock(key, found, value) or is_error(redis.pcall('zscore', key, value))) then return OCCUPIED end
+    return found and readers.refuses(key, value) and OCCUPIED or edit_readers(key, 'join', found, first, last)
   end
   if not is_lock(key, found, value, kind == 'put') then return NOT_A_LOCK end
   if kind == 'put' then return put(key, value, ttl, found == value) end

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use crate::lock::Quorum;
-use crate::primary::members::{Excess, Membership, SetWait};
+use crate::primary::members::{Excess, Membership, SetWait, Youth};
 use crate::primary::{LastError, PrimaryState};
 use crate::set::{Primaries, PrimarySnapshot};
 
@@ -29,7 +29,8 @@ impl Primaries {
         obstacles.extend(self.durability_obstacle());
         let of_members = |known: &Membership| (Some(known.quarantine()), known.max_ttl_excess(self.now()));
         let (pause, max_ttl_excess) = self.shared().map_or_default(|shared| shared.read(of_members));
-        Snapshot { primaries, voting, quorum, ready, keeps_locks, wait, obstacles, pause, max_ttl_excess }
+        let youth = self.set.maturity().and_then(|maturity| maturity.youth(self.max_ttl_limit.long()));
+        Snapshot { primaries, voting, quorum, ready, keeps_locks, wait, obstacles, pause, max_ttl_excess, youth }
     }
 }
 
@@ -53,6 +54,8 @@ pub struct Snapshot {
     /// For how long a majority's data loss would pause locks; `None` with `quarantine: off`.
     pub pause: Option<Duration>,
     pub max_ttl_excess: Option<Excess>,
+    /// Why the longest ttl is not granted, although a quorum votes.
+    pub youth: Option<Youth>,
 }
 
 impl Snapshot {

@@ -76,6 +76,29 @@ impl Primaries {
         self.rehearsals.uneven.lock().clone()
     }
 
+    /// Returns the long locks that only some of the voters have, or that last longer on some. Returns `None` if reading them
+    /// has failed, but may succeed later.
+    pub(crate) async fn uneven_long_locks(&self) -> Option<Vec<(Resource, Token)>> {
+        let _turn = self.rehearsals.began.lock().await;
+        let (refiller, shared) = self.rehearsals.refiller.as_ref().zip(self.shared().ok())?;
+        let (voters, quarantine) = shared.read(|known| (known.reachable_voters(), known.quarantine()));
+        if voters.len() < shared.quorum().needed().max(2) {
+            return Some(Vec::new());
+        }
+
+        let voters: Vec<NodeId> = voters.iter().collect();
+        let census = Census::new(&voters);
+        refiller.set.show(None);
+        let outcome = refiller.rehearse(&voters, quarantine, Some(&census)).await;
+        refiller.set.show(None);
+        match outcome {
+            Ok(()) => Some(census.uneven_long_locks()),
+            Err(RefillError::Changed | RefillError::Failed(..)) => None,
+            // The keys may be an application's.
+            Err(_) => Some(Vec::new()),
+        }
+    }
+
     /// Keeps the finding current for the status page and the metrics.
     pub async fn keep_rehearsing(self: Arc<Self>) {
         loop {

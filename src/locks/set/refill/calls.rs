@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use super::{CLAIM_KEY, Edit, RefillProgress, RefillScope, Stored, is_same_group};
 use crate::limits::{HOLDER_BYTES, REFILL_READERS, REFILL_READERS_PER_READ};
 use crate::lock::{RESERVED_PREFIX, Resource};
-use crate::primary::own_keys::{MARKER_KEY, OwnKeys};
+use crate::primary::own_keys::{INCARNATIONS_KEY, MARKER_KEY, OwnKeys};
 use crate::primary::scripts::{REFILL_CLAIM, REFILL_FINISH, REFILL_READ, REFILL_WRITE};
 use crate::primary::{Marker, MarkerState};
 use crate::protocol::{Answer, write_bulk};
@@ -61,6 +61,8 @@ pub(super) fn write<'a>(
             let (kind, value, life_ms): (_, &[u8], _) = match edit {
                 Edit::Put(value, life_ms) => ("put", value, *life_ms),
                 Edit::PutReader(token, life_ms) => ("join", token, *life_ms),
+                Edit::Offer(value, life_ms) => ("offer", value, *life_ms),
+                Edit::OfferReader(token, life_ms) => ("visit", token, *life_ms),
                 Edit::Prolong(life_ms) => ("prolong", b"", *life_ms),
                 Edit::ProlongReader(token, life_ms) => ("stay", token, *life_ms),
                 Edit::Raise(number, life_ms) => ("raise", digits.format(*number).as_bytes(), *life_ms),
@@ -87,9 +89,13 @@ pub(super) fn claim(keys: &OwnKeys, marker: &Marker, id: &str, progress: RefillP
     keys.call(&REFILL_CLAIM, &[MARKER_KEY, CLAIM_KEY], &words)
 }
 
-pub(super) fn finish(keys: &OwnKeys, marker: &Marker) -> BytesMut {
+pub(super) fn finish(keys: &OwnKeys, marker: &Marker, age: String) -> BytesMut {
     let sound = Marker { state: MarkerState::Sound, ..marker.clone() };
-    keys.call(&REFILL_FINISH, &[MARKER_KEY, CLAIM_KEY], &[marker.encode(), sound.encode()])
+    keys.call(
+        &REFILL_FINISH,
+        &[MARKER_KEY, CLAIM_KEY, INCARNATIONS_KEY],
+        &[marker.encode(), sound.encode(), age.into()],
+    )
 }
 
 fn encode_number(number: impl itoa::Integer, out: &mut BytesMut) {

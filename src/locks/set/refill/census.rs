@@ -12,7 +12,7 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::scope::token_digits;
 use crate::limits::REPAIRS;
-use crate::lock::stray::outlasts_lock;
+use crate::lock::stray::{has_missed_extension, outlasts_lock};
 use crate::lock::{AdoptedRecord, NodeId, NodeSet, Resource, Token};
 
 /// A lock's key, and the part of its record that never changes.
@@ -39,6 +39,8 @@ struct Seen {
     with_data: NodeSet,
     /// For each key, the voters on which it has no expiry.
     lasting: BTreeMap<Bytes, NodeSet>,
+    /// The uneven keys that outlast a quarantine on some voter.
+    long: HashSet<Bytes>,
 }
 
 impl Census {
@@ -76,7 +78,13 @@ impl Census {
     }
 
     /// Compares the `PTTL`s of an entered record's key, one for each voter.
-    pub(super) fn compare_expiries(&self, key: &[u8], record: &[u8], ttls_ms: impl Iterator<Item = i64>) {
+    pub(super) fn compare_expiries(
+        &self,
+        key: &[u8],
+        record: &[u8],
+        ttls_ms: impl Iterator<Item = i64>,
+        quarantine: Duration,
+    ) {
         // A key that is missing somewhere is uneven anyway.
         let Ok(mut lefts) =
             ttls_ms.map(|it| u64::try_from(it).map(Duration::from_millis)).collect::<Result<Vec<_>, _>>()
@@ -85,11 +93,19 @@ impl Census {
         };
         lefts.sort_unstable();
 
-        let is_outlasting = lefts.last().is_some_and(|longest| outlasts_lock(*longest, lefts[lefts.len() / 2]));
-        if is_outlasting && !AdoptedRecord::marks_release(record) {
+        let (&[shortest, .., longest], Some(&middle)) = (&lefts[..], lefts.get(lefts.len() / 2)) else { return };
+        let is_uneven = outlasts_lock(longest, middle) || has_missed_extension(shortest, middle, quarantine);
+        if is_uneven && !AdoptedRecord::marks_release(record) {
+            if longest > quarantine {
+                self.note_long(key);
+            }
             let outlasting = &mut self.seen.lock().outlasting;
             outlasting.extend(parse(key, record).filter(|_| outlasting.len() < REPAIRS));
         }
+    }
+
+    pub(super) fn note_long(&self, key: &[u8]) {
+        self.seen.lock().long.insert(Bytes::copy_from_slice(key));
     }
 
     pub(super) fn note_data(&self, node: NodeId) {
@@ -113,8 +129,13 @@ impl Census {
         on_node.map(|((resource, _), _)| Bytes::copy_from_slice(resource.as_bytes())).collect()
     }
 
+    pub(crate) fn uneven_long_locks(self) -> Vec<(Resource, Token)> {
+        let long = std::mem::take(&mut self.seen.lock().long);
+        self.uneven().into_iter().filter(|(resource, _)| long.contains(resource.as_bytes())).collect()
+    }
+
     pub(crate) fn uneven(self) -> Vec<(Resource, Token)> {
-        let Seen { mut incomplete, mut outlasting, has_overflowed, held, blocked, with_data, lasting } =
+        let Seen { mut incomplete, mut outlasting, has_overflowed, held, blocked, with_data, lasting, .. } =
             std::mem::take(&mut *self.seen.lock());
         // Only a record that all voters have is certainly no application's key.
         outlasting.retain(|name, _| !has_overflowed && !incomplete.contains_key(name));

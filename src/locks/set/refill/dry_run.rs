@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::{Census, RefillError, Refilled, Refiller, Scan, Stored, is_proxy_token, read_chunks, refuse_inner_sets};
-use crate::limits::{REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
+use crate::limits::{RECORD_MS, REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
 use crate::lock::{NodeId, PERMIT_PREFIX, RESERVED_PREFIX};
 
 /// The `PTTL` of a key without an expiry.
@@ -27,16 +27,15 @@ impl Refiller {
         try_join_all(voters.iter().map(|node| self.check_expiries(*node, quarantine, census))).await.map(drop)
     }
 
-    /// Finds the uneven keys that last longer than any record.
+    /// Finds the uneven keys that are long locks, or last longer than any record.
     async fn check_expiries(&self, node: NodeId, quarantine: Duration, census: &Census) -> Refilled<()> {
-        // A repair's copy slightly outlasts its original, and a backward clock step prolongs every record.
-        let longest = quarantine + quarantine / 10 + self.set.clock_setback(node);
         for names in census.incomplete_on(node).chunks(REFILL_SCAN_BATCH) {
             for (name, ttl_ms) in names.iter().zip(self.set.ttls(node, names).await?) {
-                if ttl_ms == NO_EXPIRY {
-                    census.note_lasting(node, name);
-                } else if u64::try_from(ttl_ms).is_ok_and(|ttl_ms| Duration::from_millis(ttl_ms) > longest) {
-                    census.note_data(node);
+                match u64::try_from(ttl_ms) {
+                    _ if ttl_ms == NO_EXPIRY => census.note_lasting(node, name),
+                    Ok(ttl_ms) if ttl_ms > RECORD_MS => census.note_data(node),
+                    Ok(ttl_ms) if Duration::from_millis(ttl_ms) > quarantine => census.note_long(name),
+                    _ => {}
                 }
             }
         }
@@ -103,11 +102,17 @@ impl Refiller {
         {
             census.note_data(node);
         }
-        self.enter_records(node, &records, census).await
+        self.enter_records(node, &records, quarantine, census).await
     }
 
     /// Each record is a key and a token.
-    async fn enter_records(&self, node: NodeId, records: &[(Bytes, Bytes)], census: &Census) -> Refilled<()> {
+    async fn enter_records(
+        &self,
+        node: NodeId,
+        records: &[(Bytes, Bytes)],
+        quarantine: Duration,
+        census: &Census,
+    ) -> Refilled<()> {
         for (name, token) in records {
             census.enter(node, name, token);
         }
@@ -122,7 +127,8 @@ impl Refiller {
 
         for (index, records) in keys().enumerate() {
             for (name, token) in records {
-                census.compare_expiries(name, token, ttls.iter().filter_map(|of_voter| of_voter.get(index).copied()));
+                let ttls_ms = ttls.iter().filter_map(|of_voter| of_voter.get(index).copied());
+                census.compare_expiries(name, token, ttls_ms, quarantine);
             }
         }
         Ok(())

@@ -52,11 +52,13 @@ impl Attempt<'_> {
     }
 }
 
-/// Returns the edits that prolong a key, or `None` if it may be a lock that could not be read. No lock lasts longer than a
-/// `quarantine`, which bounds what repeated attempts add.
+/// Returns the edits that prolong a key, or `None` if it may be a lock that could not be read. No short lock lasts longer
+/// than a `quarantine`, which bounds what repeated attempts add to it.
 fn prolonged(stored: Stored, quarantine: Duration) -> Option<Vec<Edit>> {
     let life = |left_ms| {
-        u64::try_from((Duration::from_millis(left_ms) + CLOCK_GAIN).min(quarantine).as_millis()).unwrap_or(left_ms)
+        let left = Duration::from_millis(left_ms);
+        let life = if left > quarantine { left + CLOCK_GAIN } else { (left + CLOCK_GAIN).min(quarantine) };
+        u64::try_from(life.as_millis()).unwrap_or(left_ms)
     };
     match stored {
         _ if !may_be_lock(&stored, quarantine) => Some(Vec::new()),

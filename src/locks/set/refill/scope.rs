@@ -51,9 +51,8 @@ impl RefillScope {
     }
 }
 
-/// Whether a key's content could be a lock written by any client: it expires within `quarantine`, the longest time that
-/// a lock can last, or has the form of a proxy's token. A token counts however long its ttl is, because `max_ttl_ms`
-/// may have been lowered, or its server's clock set back.
+/// Whether a key's content could be a lock written by any client: it expires within `quarantine`, or has the form of
+/// a proxy's token, as a long lock does.
 pub(crate) fn may_be_lock(stored: &Stored, quarantine: Duration) -> bool {
     let ends = |left_ms: &u64| Duration::from_millis(*left_ms) <= quarantine;
     match stored {

@@ -23,8 +23,10 @@ use crate::limits::{
     REFILL_PACED_LOCKS, REFILL_POLL, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH,
     REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
 };
+use crate::lock::Moment;
 use crate::lock::{FENCE_PREFIX, NodeId, NodeSet};
 use crate::net::naming_command;
+use crate::primary::MarkerState;
 use crate::primary::discovery::slot;
 use crate::primary::eviction::{self, READ_COUNT};
 use crate::primary::link::Settings;
@@ -33,6 +35,7 @@ use crate::primary::link::handshake::{read_run, unix_micros};
 use crate::primary::link::inbox::Inbox;
 use crate::primary::link::pipeline::TailAnswers;
 use crate::primary::link::wire::Wire;
+use crate::primary::members::PartialCopy;
 use crate::primary::members::{Evictions, RefillKind, ServerId};
 use crate::primary::operation::Query;
 use crate::primary::own_keys::{GRACE_NEEDED_KEY, MARKER_KEY, OwnKeys};
@@ -54,6 +57,7 @@ pub(crate) struct RefillWire {
     /// The target. It is the only primary whose replies are used even though it does not vote.
     pub(super) node: NodeId,
     mode: Refill,
+    is_embedded: bool,
     upstream: Option<Upstream>,
     upstream_check: Mutex<Option<UpstreamCheck>>,
     servers: Arc<[Settings]>,
@@ -82,6 +86,8 @@ struct Session {
     idle: Vec<(NodeId, Dedicated)>,
     /// The primaries whose servers only the links reach.
     over_links: NodeSet,
+    /// The source whose replies are used although it does not vote.
+    without_vote: Option<NodeId>,
     /// Whether a server has refused `STRLEN`.
     lacks_strlen: bool,
     /// Whether keys must be read by script, because an `MGET` was refused or returned an oversized reply.
@@ -153,6 +159,7 @@ pub(crate) fn refiller(
     let set = RefillWire {
         node,
         mode: config.refill,
+        is_embedded: config.is_embedded,
         upstream: config.upstream.clone(),
         upstream_check: Mutex::default(),
         servers: Arc::clone(servers),
@@ -202,7 +209,9 @@ impl RefillWire {
             outcome
         };
         match exchange.await {
-            Ok((answers, counts)) if counts || node == self.node => Ok(answers),
+            Ok((answers, counts)) if counts || node == self.node || self.session().without_vote == Some(node) => {
+                Ok(answers)
+            }
             failed => {
                 self.session().idle.retain(|(other, _)| *other != node);
                 Err(failed.err().map_or(RefillError::Changed, |reason| self.failed(node, reason)))
@@ -464,12 +473,28 @@ impl RefillWire {
         self.members.read(|known| known.refill_order(self.node, self.clock.now()))
     }
 
-    pub(crate) fn counters_order(&self) -> Option<RefillOrder> {
+    /// `wait` is the wait before a refill, which a shorter quarantine rules out.
+    pub(super) fn partial_copies(&self, wait: Duration) -> Vec<PartialCopy> {
         // After a failed request, the refill itself is retried.
         let is_barred = self
             .status()
             .is_some_and(|it| is_barred(Some(&it)) && !matches!(it, RefillStatus::Blocked(RefillError::Failed(..))));
-        self.members.read(|known| known.counters_order(self.node, is_barred, self.clock.now()))
+        let mut copies = self
+            .members
+            .read(|known| known.partial_copies(self.node, is_barred || known.quarantine() <= wait, self.clock.now()));
+
+        // A job would end before its copies to a sound member count.
+        copies.retain(|copy| !self.is_embedded || copy.marker.state == MarkerState::Forgot);
+        copies
+    }
+
+    pub(super) fn record_partial_copy(&self, copy: &PartialCopy, from: Option<Moment>) {
+        self.members.change(|known| known.record_partial_copy(self.node, copy, from));
+    }
+
+    /// Lets the replies of `source` count although it does not vote.
+    pub(super) fn read_without_vote(&self, source: Option<NodeId>) {
+        self.session().without_vote = source;
     }
 
     /// Fails while a proxy's holders depend on the target's grace period. They could not renew during its refill.
@@ -559,13 +584,6 @@ impl RefillWire {
         Ok(found)
     }
 
-    /// Returns how far the server's clock is behind an earlier reading. A constant offset prolongs no record.
-    pub(super) fn clock_setback(&self, node: NodeId) -> Duration {
-        let status = &self.inboxes[node.index()].status;
-        let clock = status.wall_clock(self.clock.now());
-        Duration::from_micros(clock.map_or(0, |clock| status.latest_reading().saturating_sub(clock.micros)))
-    }
-
     /// Returns the `PTTL` of each key.
     pub(super) async fn ttls(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<i64>> {
         let mut commands = BytesMut::new();
@@ -579,20 +597,28 @@ impl RefillWire {
     }
 
     /// Writes the edits to the target if its marker still equals `marker`, which shows that it has not lost data again.
-    /// With [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock.
-    pub(crate) async fn write(&self, marker: &Marker, scope: RefillScope, edits: &[(Bytes, Edit)]) -> Refilled<()> {
+    /// With [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock. Returns the keys on
+    /// which another record has kept an offer out.
+    pub(crate) async fn write(
+        &self,
+        marker: &Marker,
+        scope: RefillScope,
+        edits: &[(Bytes, Edit)],
+    ) -> Refilled<Vec<Bytes>> {
         let (call, names) = calls::write(self.keys(self.node), marker, scope, edits);
         let outcomes = bulk(self.request_guarded(&call).await?).unwrap_or_default();
         let changes = &mut *self.session();
+        let mut occupied = Vec::new();
         for (&name, outcome) in names.iter().zip(&outcomes) {
             match outcome {
                 b'w' => changes.written += u64::from(changes.last_written.replace(name.clone()).as_ref() != Some(name)),
                 b'd' => changes.deleted += 1,
+                b'o' => occupied.push(name.clone()),
                 b'x' => return Err(self.unproven(self.node, name)),
                 _ => {}
             }
         }
-        if outcomes.len() == names.len() { Ok(()) } else { Err(self.failed(self.node, unexpected())) }
+        if outcomes.len() == names.len() { Ok(occupied) } else { Err(self.failed(self.node, unexpected())) }
     }
 
     /// Takes or renews this proxy's claim, and publishes `progress` with it. Fails if another proxy holds it.
@@ -619,7 +645,8 @@ impl RefillWire {
 
     /// Ends the refilled primary's quarantine, by changing its marker from `forgot` to `sound`.
     pub(crate) async fn mark(&self, order: &RefillOrder) -> Refilled<()> {
-        self.request_guarded(&calls::finish(self.keys(self.node), &order.marker)).await?;
+        let age = self.members.read(|known| known.age_after_refill(self.node, order, self.clock.now()));
+        self.request_guarded(&calls::finish(self.keys(self.node), &order.marker, age)).await?;
         self.has_claim.store(false, Ordering::Relaxed);
         self.servers[self.node.index()].counters.refills.increment();
         let Session { written, deleted, .. } = std::mem::take(&mut *self.session());

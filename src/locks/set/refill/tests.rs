@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::limits::RECORD_MS;
 
 fn text(value: &str, left_ms: u64) -> Stored {
     Stored::Text(value.to_owned().into(), left_ms)
@@ -47,8 +48,7 @@ proptest! {
         for stored in [text(&format!("{:040}", 7), left_ms), shared] {
             let edits = gets("job", &[stored]).unwrap_or_default();
             let [Edit::Put(_, life_ms) | Edit::PutReader(_, life_ms)] = edits[..] else { panic!("not copied") };
-            let cap = if left_ms <= 60_000 { 60_000 } else { RECORD_MS.max(left_ms) };
-            prop_assert!((left_ms..=cap).contains(&life_ms), "{life_ms}");
+            prop_assert!((left_ms..=left_ms.max(60_000)).contains(&life_ms), "{life_ms}");
         }
     }
 }

@@ -203,11 +203,12 @@ function upstreamCard({ state, address, problem: cause, since_s: since }) {
   ]);
 }
 
-function showServers({ primaries, quorum, upstream, pause_s: pause, max_ttl_note: note }) {
+function showServers({ primaries, quorum, upstream, pause_s: pause, max_ttl_note: note, youth_note: youth }) {
   const roles = [
     primaries.length > 0 && `A lock is granted when ${quorum} of the ${primaries.length} primaries agree.`,
     pause && `If a majority loses its data, locks pause for ${duration(pause)}.`,
     note && `${capitalize(note)}.`,
+    youth && `${capitalize(youth)}.`,
     upstream ? "Ordinary Redis commands go to the upstream." : "There is no upstream: this proxy serves only locks.",
   ];
   put("roles", ...withCode(roles.filter(Boolean).join(" ")));

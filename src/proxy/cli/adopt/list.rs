@@ -6,14 +6,13 @@
 
 use std::io;
 
-use redlock_core::lock::Ttl;
 use redlock_net::files::quote;
 use redlock_resp::Answer;
 
 use super::entries;
 use crate::cli::print;
 use crate::cli::proxy::{Fields, duration, printable, table};
-use crate::limits::ADOPTED_MARGIN_MAX_MS;
+use crate::limits::MAX_LONG_TTL_MS;
 
 pub(super) fn print_relayed(report: &Answer) -> io::Result<()> {
     let relayed = entries(report, "relayed")?;
@@ -33,11 +32,11 @@ pub(super) fn print_relayed(report: &Answer) -> io::Result<()> {
         );
     }
 
-    print_settings(&relayed, Fields::of(report)?.number("max_ttl"));
+    print_settings(&relayed);
     Ok(())
 }
 
-fn print_settings(relayed: &[Fields<'_>], current_max_ttl_ms: Option<u64>) {
+fn print_settings(relayed: &[Fields<'_>]) {
     let having = |wanted: &str| relayed.iter().filter(|found| verdict(**found).0 == wanted).collect::<Vec<_>>();
     let locks = having("yes");
     print("\n# Keep only the patterns that match locks and no data.\nadopt_pending:\n");
@@ -47,22 +46,10 @@ fn print_settings(relayed: &[Fields<'_>], current_max_ttl_ms: Option<u64>) {
 
     let doubtful = having("unknown");
     if !doubtful.is_empty() {
-        print("  # Doubtful, for the reasons above. If you add one, max_ttl_ms must cover its ttl.\n");
+        print("  # Doubtful, for the reasons above.\n");
     }
     for found in doubtful {
         print(&format!("  # - {}\n", quote(&found.text("pattern"))));
-    }
-
-    if let Some(longest) = locks.iter().max_by_key(|found| found.number("ttl")) {
-        let max_ttl_ms = Ttl::clamped(longest.number("ttl").unwrap_or(0) + ADOPTED_MARGIN_MAX_MS).as_millis();
-        if Some(max_ttl_ms) > current_max_ttl_ms {
-            print(&format!(
-                "# For {}. The price: no lock at all is granted for {} on new primaries,\n\
-                 # and after a majority of them has lost its data.\nmax_ttl_ms: {max_ttl_ms}\n",
-                quote(&longest.text("pattern")),
-                duration(max_ttl_ms)
-            ));
-        }
     }
 }
 
@@ -74,8 +61,8 @@ fn verdict(found: Fields<'_>) -> (String, String) {
         || pattern.trim() != pattern
     {
         ("unknown".into(), "replace the special characters by *".into())
-    } else if found.number("ttl").is_some_and(|ttl_ms| ttl_ms > Ttl::clamped(ttl_ms).as_millis()) {
-        ("no".into(), "the ttl exceeds the largest max_ttl_ms".into())
+    } else if found.number("ttl").is_some_and(|ttl_ms| ttl_ms > *MAX_LONG_TTL_MS.end()) {
+        ("no".into(), "the ttl exceeds 31 days".into())
     } else {
         (found.text("adoptable"), found.text("reason"))
     }

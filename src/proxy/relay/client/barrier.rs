@@ -517,7 +517,7 @@ impl UpstreamRelay {
 
 /// Routes a request that the proxy has decoded.
 pub(super) fn route(session: &SessionView<'_>, mode: SessionMode, request: Request) -> Route {
-    router::route(request, mode, session.connection.version(), &session.command_limits.get())
+    router::route(request, mode, session.connection.version(), session.command_limits)
 }
 
 /// Parses the argument of `SELECT`.

@@ -86,6 +86,7 @@ fn rules(total: usize) -> MemberRules {
         at_once: false,
         confirmation: Duration::ZERO,
         trusts_disk: false,
+        refills: false,
     }
 }
 

@@ -23,7 +23,8 @@ end
 local function release_with_tombstone(key, guard, token, kind, ttl)
   -- No rival ever has this token, so a full server may delete it without a tombstone.
   if kind ~= 'adopted' then
-    write_tombstone(redis.pcall, guard, ttl)
+    -- The proxy does not know whether the lock is a long one.
+    write_tombstone(redis.pcall, guard, ttl + math.max(0, redis.call('pttl', key)))
     if kind == 'shared' then return release_shared(key, token) end
     return redis.pcall('get', key) == token and redis.call('del', key) or 0
   end

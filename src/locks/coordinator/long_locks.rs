@@ -1,0 +1,63 @@
+//! Applies the members' [ages](crate::primary::members::Maturity) to requests for a ttl above `max_ttl_ms`.
+//!
+//! A young member's vote on such a ttl does not count in any case. The check before the round keeps a request that cannot
+//! succeed from writing long records, and tells its client why.
+
+use super::acquire::round::ValidityWindow;
+use super::{Coordinator, NoQuorum};
+use crate::limits::{CLOCK_GAIN, ROUND_MAX_DURATION};
+use crate::lock::{Moment, Resource, SafetyBounds, Ttl};
+use crate::primary::operation::KeepCounter;
+
+impl Coordinator {
+    /// Whether a quarantine would not outlast a record with this ttl.
+    #[inline]
+    pub(crate) fn is_long(&self, ttl: Ttl) -> bool {
+        ttl > self.set.longest_short_ttl()
+    }
+
+    /// Fails if too few of the members that vote are old enough for `ttl`.
+    #[inline]
+    pub(crate) fn check_age(&self, ttl: Ttl) -> Result<(), NoQuorum> {
+        if !self.is_long(ttl) {
+            return Ok(());
+        }
+        self.set.maturity().and_then(|maturity| maturity.youth(ttl)).map_or(Ok(()), |it| Err(NoQuorum::young(it)))
+    }
+
+    /// Cuts the ttl of a renewal to what the members' ages allow.
+    #[inline]
+    pub(crate) fn cut_to_age(&self, ttl: Ttl) -> Ttl {
+        let short = self.set.longest_short_ttl();
+        if ttl <= short {
+            return ttl;
+        }
+        self.set.maturity().map_or(short, |maturity| maturity.cut(ttl))
+    }
+
+    pub(crate) fn window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {
+        let short = self.set.longest_short_ttl();
+        if ttl <= short {
+            return ValidityWindow { started, ttl, drift: self.rules.drift, round: ROUND_MAX_DURATION };
+        }
+
+        // After a majority's small clock step, grants are held back only until the short locks have ended.
+        let step = CLOCK_GAIN.min(ttl.as_duration().saturating_sub(short.as_duration()));
+        // A member that has voted may lose its data, and vote again after its quarantine.
+        let round = ROUND_MAX_DURATION.min(short.as_duration());
+        ValidityWindow { started, ttl, drift: self.rules.drift.widened(step), round }
+    }
+
+    /// Like [`window`](Self::window), for the records of an adopted lock.
+    pub(crate) fn adopted_window(&self, started: Moment, ttl: Ttl) -> ValidityWindow {
+        ValidityWindow { drift: self.rules.drift.for_adopted(), ..self.window(started, ttl) }
+    }
+
+    /// Makes the lock's fencing counter outlast a long extension.
+    pub(super) fn keep_counter(&self, resource: &Resource, ttl: Ttl) {
+        let retention = self.rules.fence_retention + ttl.as_duration();
+        for (_, node) in self.nodes(self.quorum()) {
+            node.submit(KeepCounter { resource: resource.clone(), retention }.into(), SafetyBounds::ROUND);
+        }
+    }
+}
