@@ -17,6 +17,7 @@ fn set(states: &[&str], quorum: usize) -> Set {
         is_new: false,
         pause_ms: None,
         max_ttl_note: String::new(),
+        youth_note: String::new(),
         obstacles: Vec::new(),
     }
 }
