@@ -58,6 +58,10 @@
 //!   `Membership::next_change_in`, `Membership::is_witnessed`, `Membership::needed_for_copy`. Canaries:
 //!   `ChangeRules::NewcomerFirst`, `ChangeRules::ChangedAtOnce`, `ChangeRules::OneWitness`, `ChangeRules::EpochKept`,
 //!   `ChangeRules::OlderFollows`, `Canary::PreviousMembersIgnored`.
+//! - **Grant a long lock.** Assumptions: 3, 4, 8, 10. Code: `Maturity::wait_for`, `Membership::next_age`,
+//!   `Membership::partial_copies`, `Membership::complete_members`, `Coordinator::window`. Canaries:
+//!   `Canary::AgeIgnored`, `Canary::LossKeepsAge`, `Canary::RefillMakesOld`, `Canary::NoPartialCopies`,
+//!   `Canary::IncompleteMemberShowsStray`, `Canary::LateVotesCounted`.
 //! - **Fencing tokens.** Assumptions: 4, 9. Code: `Fence::poll`. Canaries: `Canary::MajorityOfGrantersForTheFence`,
 //!   `Canary::RaiseCountedOnRefusers`, `Canary::NoLookBehindTheRaise`, `Canary::CountersNotCopied`.
 //!

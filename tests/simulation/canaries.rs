@@ -3,6 +3,7 @@
 //! The engine stays unchanged. A canary has its effect on a setting, a client, a script, the [`wire`], or the
 //! operations that a [`node`] gets.
 
+mod long_locks;
 mod node;
 mod reclaims;
 mod schedules;
@@ -168,6 +169,18 @@ pub(crate) enum Canary {
     BlockerExpiresEarly,
     /// A tolerated clock step delays no grant.
     GrantNotHeldBack,
+    /// A young member's vote for a long ttl counts.
+    AgeIgnored,
+    /// A member that has waited out its quarantine has the age that it had before its loss.
+    LossKeepsAge,
+    /// A refill makes a member old, however young its sources are.
+    RefillMakesOld,
+    /// A member that waits out its quarantine gets no long locks.
+    NoPartialCopies,
+    /// Any sound member's lack of a long lock's record shows a stray.
+    IncompleteMemberShowsStray,
+    /// A round for a long lock counts votes after `max_ttl_ms`.
+    LateVotesCounted,
     /// `trust_disk` has no effect.
     DiskNotTrusted,
     NoRepair,
@@ -256,6 +269,10 @@ impl Canary {
             (Self::CountersNotCopied, "refill_write") => {
                 ("if kind == 'raise' then", "if kind == 'raise' then key = key .. ':lost'")
             }
+            (Self::NoPartialCopies, "refill_write") => {
+                ("if kind == 'prolong' then", "if kind == 'offer' then return WRITTEN end if kind == 'prolong' then")
+            }
+            (Self::RefillMakesOld, "refill_finish") => ("ARGV[3])", "ARGV[3]:gsub('since %d+', 'since 0'):sub(1))"),
             (Self::RecordsNotProlonged, "refill_write") => {
                 ("local ttl, value = ARGV[first],", "local ttl, value = ARGV[first] - 2000,")
             }

@@ -147,6 +147,11 @@ impl Client {
         self.lock..self.lock + 1 + self.more_locks
     }
 
+    /// Returns for how long it relies on an adopted lock. A long one ends by the servers' clocks, as on one Redis.
+    fn adopted_validity(&self, ttl: Ms) -> Ms {
+        if self.is_long { ttl - ttl / 100 - 2_000 } else { ttl }
+    }
+
     pub(crate) fn permits(&self) -> u16 {
         2 + self.more_permits
     }
@@ -198,6 +203,11 @@ fn connect(number: usize) -> Option<Proxy> {
 }
 
 impl Actor {
+    /// Whether it stops holding its lock, because the schedule has ended.
+    fn must_let_go(&self) -> bool {
+        if self.client.is_long { with(|world| world.has_recovered) } else { is_over() }
+    }
+
     async fn live(mut self) {
         let first = self.client.lock;
         for left in (0..=self.client.repeats).rev() {

@@ -6,6 +6,7 @@ mod applications;
 mod contention;
 mod crowds;
 mod keeping;
+mod long_locks;
 mod lowering;
 mod members;
 mod near_misses;

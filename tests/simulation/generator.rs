@@ -7,8 +7,10 @@ mod applications;
 mod bank;
 mod busy;
 mod crowd;
+mod days;
 mod deployment;
 mod leftovers;
+mod long_locks;
 mod namesakes;
 mod routine;
 mod troubles;
@@ -26,7 +28,8 @@ pub(crate) fn generate(seed: u64) -> Schedule {
     match random.below(100) {
         0 if !is_routine(seed) => busy::schedule(seed, random),
         1..=5 => leftovers::schedule(seed, is_routine(seed), random),
-        _ => generate_mixed(seed),
+        36..=43 if !is_routine(seed) => days::schedule(seed, random),
+        _ => long_locks::add(generate_mixed(seed)),
     }
 }
 

@@ -10,6 +10,7 @@ mod fencing;
 mod finality;
 mod keeping;
 mod ledger;
+mod long_locks;
 mod one_redis;
 mod pauses;
 mod progress;
@@ -127,6 +128,7 @@ impl World {
 
     /// Checks a lock whose records or holders have changed.
     fn check_lock(&mut self, key: Key) {
+        self.note_copies(key);
         self.check_protection(key);
         self.check_finality(key);
     }
@@ -141,6 +143,7 @@ impl World {
         for grant in self.ledger.held.clone() {
             self.watch_holder(grant, elapsed);
             self.send_rivals(grant);
+            self.send_equal_rivals(grant);
         }
         if elapsed > 0 && self.now.is_multiple_of(1_000) {
             self.check_cleanup();

@@ -75,7 +75,11 @@ impl Shrinker {
         self.attempt(|it| it.events.retain(|(_, event)| !is_bystander(event)));
         for size in [4, 1] {
             for first in (0..self.schedule.events.len()).step_by(size).rev() {
-                self.attempt(|it| drop(it.events.drain(first..it.events.len().min(first + size))));
+                // Without its nights, a schedule of days would take as long to run as all others together.
+                let may_drop = |(_, event): &mut (Ms, Event)| !matches!(event, Event::Night(..));
+                self.attempt(|it| {
+                    it.events.extract_if(first..it.events.len().min(first + size), may_drop).for_each(drop)
+                });
             }
         }
     }

@@ -11,8 +11,10 @@ use crate::world::{Front, Settings};
 /// A time or a duration, in milliseconds.
 pub(crate) type Ms = u64;
 
-/// A duration that outlasts any schedule.
+/// A duration that outlasts any schedule without a [`Event::Night`].
 pub(crate) const EVER: Ms = 10_000_000;
+pub(crate) const HOUR: Ms = 3_600_000;
+pub(crate) const DAY: Ms = 24 * HOUR;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Schedule {
@@ -116,6 +118,8 @@ pub(crate) enum Event {
     FillClients(Hosts, Ms),
     /// These servers answer reads, and refuse every write.
     RefuseWrites(Hosts, Ms),
+    /// All proxies freeze or, if it says how, stop. No oracle watches and no holder polls meanwhile, so that hours cost nothing.
+    Night(Option<How>, Ms),
     /// Steps their clocks by this many milliseconds.
     Step(Hosts, i64),
     /// From now on, every server runs this many commands a second.
@@ -131,6 +135,8 @@ pub(crate) enum Event {
     ChangeMembers(Hosts, Hosts),
     /// `primaries begin` at these proxies.
     Begin(Hosts),
+    /// `primaries begin --now` at these proxies.
+    BeginNow(Hosts),
     /// `RBREAK` of this lock.
     Break(usize),
 

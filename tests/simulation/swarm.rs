@@ -36,6 +36,9 @@ const ENOUGH: &[(&str, u64)] = &[
     ("rescue", 10),
     ("re-entries", 500),
     ("renewals after expiry", 80),
+    ("long grants", 1_000),
+    ("long renewals", 100),
+    ("rivals with a lost lock's ttl", 100),
     ("routine failures", 300),
     ("routine replies", 50_000),
 ];

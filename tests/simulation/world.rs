@@ -8,7 +8,7 @@ mod harness;
 mod machine;
 mod monitors;
 mod network;
-mod operator;
+pub(crate) mod operator;
 mod overtaking;
 mod ports;
 mod proxy;
@@ -59,6 +59,10 @@ pub(crate) struct World {
     /// The zero of the schedule's time scale.
     pub(crate) began: Ms,
     pub(crate) healed_at: Ms,
+    /// Whether the set has had the time to recover since. The holders of long locks stay until then.
+    pub(crate) has_recovered: bool,
+    /// Until when nothing happens, during an [`Event::Night`].
+    pub(crate) skipped_until: Ms,
     pub(crate) random: Random,
     pub(crate) up: Hosts,
     /// By host. Those of the hosts that are no servers stay unused.
@@ -118,6 +122,8 @@ enum Due {
     Writable(usize, Direction),
     /// The timeout of a blocked command.
     Unblock(usize),
+    /// Nothing happens until then.
+    Skip(Ms),
     Tick,
 }
 
@@ -153,7 +159,7 @@ pub(crate) async fn sleep(duration: Ms) {
 }
 
 pub(crate) fn millis(duration: Duration) -> Ms {
-    duration.as_millis().try_into().expect("less than a day")
+    duration.as_millis().try_into().expect("a schedule is far shorter")
 }
 
 /// Runs `schedule`, heals the world, and returns it with the verdict of all oracles.
@@ -236,6 +242,8 @@ impl World {
             now: 0,
             began: Ms::MAX,
             healed_at: Ms::MAX,
+            has_recovered: false,
+            skipped_until: 0,
             up: NONE,
             servers: (0..HOSTS).map(|host| server(&setup, host, &mut random)).collect(),
             folders: BTreeMap::new(),
@@ -307,8 +315,9 @@ impl World {
                 Due::Delivery(connection, direction) => self.deliver(connection, direction),
                 Due::Writable(connection, direction) => self.network.connections[connection].end(direction).wake(),
                 Due::Unblock(connection) => self.try_unblocking(connection),
+                Due::Skip(until) => self.skipped_until = until.next_multiple_of(TICK),
                 Due::Tick => {
-                    self.plan(self.now + TICK, Due::Tick);
+                    self.plan(self.skipped_until.max(self.now + TICK), Due::Tick);
                     self.monitor();
                     self.replicate_upstream();
                     self.note_open_ports();

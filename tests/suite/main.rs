@@ -41,6 +41,7 @@ mod links;
 mod listeners;
 mod lock_list;
 mod lock_service;
+mod long_locks;
 mod manual;
 mod members;
 mod monitoring;

@@ -170,15 +170,21 @@ impl InspectTally {
         values.iter().map(|value| (value.clone(), self.held_by(value).flatten().max())).collect()
     }
 
-    /// Returns the records and key blockers that last for over `time`, and would be on a quorum if the silent members had them
-    /// too. Such a lock is not known to be held, but cannot be taken either.
-    pub fn lingering(&self, time: Duration) -> Vec<(Bytes, Option<Duration>)> {
-        let silent = self.quorum.total() - self.answered().len();
-        let may_be_held = |value: &Bytes| self.held_or_blocked(value) + silent >= self.quorum.needed();
-        let is_shown = |value: &Bytes| value == KEY_BLOCKER || !AdoptedRecord::blocks_for(value, value);
+    /// Whether every quorum has a silent member, or one whose record lasts for over `time`. The lock then cannot be taken,
+    /// although it need not be held. A member whose reply is outstanding counts only if it is among the `silent`.
+    pub fn is_obstructed_for(&self, time: Duration, silent: NodeSet) -> bool {
+        let is_free = |node: &NodeId| match self.vote(*node) {
+            InspectVote::Free => true,
+            InspectVote::Held(_, left) => *left <= Some(time),
+            InspectVote::Quarantined | InspectVote::Unknown => self.is_pending(*node) && !silent.contains(*node),
+        };
+        self.state() != LockState::Unknown && self.quorum.nodes().filter(is_free).count() < self.quorum.needed()
+    }
 
+    /// Returns the records and key blockers that last for over `time`.
+    pub fn lasting(&self, time: Duration) -> Vec<(Bytes, Option<Duration>)> {
         let mut values = self.values();
-        values.retain(|value| self.state() != LockState::Unknown && is_shown(value) && may_be_held(value));
+        values.retain(|value| value == KEY_BLOCKER || !AdoptedRecord::blocks_for(value, value));
         values.sort_unstable();
         values.dedup();
         let lefts = values.iter().map(|value| (value.clone(), self.held_by(value).flatten().max()));

@@ -45,7 +45,8 @@ pub struct Confirmed {
 
 impl Confirmed {
     /// Returns until when the holder may rely on the lock: the end of its ttl, less the allowance for clock drift.
-    fn until(self, drift: Drift) -> Moment {
+    fn until(self, rules: &LeaseRules) -> Moment {
+        let drift = rules.drift.for_ttl(self.ttl, rules.longest);
         self.started.after(Duration::from_millis(self.ttl.as_millis().saturating_sub(drift.of(self.ttl))))
     }
 }
@@ -108,7 +109,7 @@ impl Lease {
         Self {
             state: LeaseState::Offered,
             ttl: won.ttl,
-            until: won.until(rules.drift),
+            until: won.until(rules),
             due: won.started.after(renewal::interval(won.ttl.as_duration())),
             latest: Moment::END,
             renewing: false,
@@ -288,7 +289,7 @@ impl Lease {
             return true;
         }
         if self.is_alive() {
-            self.until = self.until.max(extension.until(rules.drift));
+            self.until = self.until.max(extension.until(rules));
         }
         false
     }

@@ -99,13 +99,9 @@ impl Readers {
         Self { count: count.unwrap_or(0).max(longest.len()), longest }
     }
 
-    /// Returns the readers that last for over `time`, and that a quorum would list if the silent members did.
-    pub fn lingering(answers: &[ReadersVote], quorum: Quorum, time: Duration) -> Self {
-        let answered = answers.iter().filter(|answer| **answer != ReadersVote::Unknown).count();
-        let listing = quorum.needed().saturating_sub(quorum.total().saturating_sub(answered));
-        let fewer = Quorum::new(listing, listing).filter(|_| answered >= quorum.needed());
-
-        let mut longest = fewer.map_or_default(|fewer| Self::of(answers, fewer).longest);
+    /// Returns the readers that last for over `time` on any primary.
+    pub fn lasting(answers: &[ReadersVote], time: Duration) -> Self {
+        let mut longest = Quorum::majority(1).map_or_default(|any_member| Self::of(answers, any_member).longest);
         longest.retain(|(_, left)| *left > time);
         Self { count: longest.len(), longest }
     }

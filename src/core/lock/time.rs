@@ -7,7 +7,7 @@ use core::num::NonZeroU64;
 use core::time::Duration;
 
 use crate::limits::{
-    DRIFT_MARGIN_MS, DRIFT_SPAN, MAX_TTL_MS, NODE_TIMEOUT_TTL_FRACTION, RECORD_MS, ROUND_MAX_DURATION,
+    CLOCK_GAIN, DRIFT_MARGIN_MS, DRIFT_SPAN, MAX_TTL_MS, NODE_TIMEOUT_TTL_FRACTION, RECORD_MS, ROUND_MAX_DURATION,
 };
 
 /// A point on the proxy's monotonic clock, in microseconds since an arbitrary origin. Comparable only within one
@@ -116,10 +116,12 @@ impl Drift {
         Self { span_ms: DRIFT_SPAN.as_millis().try_into().unwrap_or(u32::MAX), ..self }
     }
 
-    /// Returns this allowance with a larger fixed part.
+    /// Returns the allowance for `ttl`. That of a long lock also covers a majority's small clock step, after which grants are
+    /// held back only until the locks of up to `short` have ended.
     #[must_use]
-    pub fn widened(self, by: Duration) -> Self {
-        Self { margin_ms: self.margin_ms.saturating_add(by.as_millis().try_into().unwrap_or(u32::MAX)), ..self }
+    pub fn for_ttl(self, ttl: Ttl, short: Duration) -> Self {
+        let step = CLOCK_GAIN.min(ttl.as_duration().saturating_sub(short));
+        Self { margin_ms: self.margin_ms.saturating_add(step.as_millis().try_into().unwrap_or(u32::MAX)), ..self }
     }
 
     /// No drift allowance. This is unsound, and exists only to check that the simulation detects the resulting

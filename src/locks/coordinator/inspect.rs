@@ -9,8 +9,8 @@ use futures_util::future::join_all;
 use super::reads::IsEnough;
 use super::{ClientPresence, Coordinator, NoQuorum};
 use crate::lock::{
-    Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, Permits, Quorum, Readers, ReadersVote, Resource,
-    Sharer, Token,
+    Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Permits, Quorum, Readers, ReadersVote,
+    Resource, Sharer, Token,
 };
 use crate::primary::Voters;
 use crate::set::refill::is_proxy_token;
@@ -125,7 +125,7 @@ impl Coordinator {
             (mode, vec![holder(Bytes::copy_from_slice(token), inspect.remaining())], 1)
         } else if quorum.nodes().any(|node| is_shared(inspect.vote(node))) {
             let readers;
-            (readers, semaphore) = self.sharers(resource, voters).await;
+            (readers, semaphore) = self.sharers(resource, &inspect, voters).await;
             let holders = readers.longest.into_iter().map(|(token, left)| holder(token, Some(left))).collect();
             (LockMode::Shared, holders, readers.count)
         } else {
@@ -156,13 +156,14 @@ impl Coordinator {
         }
 
         // A short record may be an attempt's, and expires soon anyway.
-        let mut records = inspect.lingering(self.longest_short_record());
-        records.retain(|(record, _)| is_proxy_token(record));
+        let short = self.longest_short_record();
+        let mut records = inspect.lasting(short);
+        records.retain(|(record, _)| is_proxy_token(record) && inspect.is_obstructed_for(short, NodeSet::EMPTY));
         records
     }
 
     /// Returns the holders of a shared lock, and the permits for which any member has entries.
-    async fn sharers(&self, resource: &Resource, voters: Voters) -> (Readers, Option<Permits>) {
+    async fn sharers(&self, resource: &Resource, inspect: &InspectTally, voters: Voters) -> (Readers, Option<Permits>) {
         let (mut lists, quorum) = self.reader_lists(resource, voters).await;
         let mut semaphore = None;
         for list in &mut lists {
@@ -176,10 +177,11 @@ impl Coordinator {
 
         let any_member = Quorum::majority(1).filter(|_| voters == Voters::All);
         let readers = Readers::of(&lists, any_member.unwrap_or(quorum));
-        if readers.count > 0 {
-            return (readers, semaphore);
-        }
-        (Readers::lingering(&lists, quorum, self.longest_short_record()), semaphore)
+        let short = self.longest_short_record();
+        let silent =
+            quorum.nodes().zip(&lists).filter(|(_, list)| **list == ReadersVote::Unknown).map(|(node, _)| node);
+        let shows_leftovers = readers.count == 0 && inspect.is_obstructed_for(short, silent.collect());
+        (if shows_leftovers { Readers::lasting(&lists, short) } else { readers }, semaphore)
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::acquire::round::ValidityWindow;
 use super::{Coordinator, NoQuorum};
-use crate::limits::{CLOCK_GAIN, ROUND_MAX_DURATION};
+use crate::limits::ROUND_MAX_DURATION;
 use crate::lock::{Moment, Resource, SafetyBounds, Ttl};
 use crate::primary::operation::KeepCounter;
 
@@ -41,11 +41,9 @@ impl Coordinator {
             return ValidityWindow { started, ttl, drift: self.rules.drift, round: ROUND_MAX_DURATION };
         }
 
-        // After a majority's small clock step, grants are held back only until the short locks have ended.
-        let step = CLOCK_GAIN.min(ttl.as_duration().saturating_sub(short.as_duration()));
         // A member that has voted may lose its data, and vote again after its quarantine.
         let round = ROUND_MAX_DURATION.min(short.as_duration());
-        ValidityWindow { started, ttl, drift: self.rules.drift.widened(step), round }
+        ValidityWindow { started, ttl, drift: self.rules.drift.for_ttl(ttl, short.as_duration()), round }
     }
 
     /// Like [`window`](Self::window), for the records of an adopted lock.

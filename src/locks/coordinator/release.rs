@@ -247,7 +247,7 @@ impl Coordinator {
         released
     }
 
-    /// Deletes a [blocked](InspectTally::blocked) or [lingering](InspectTally::lingering) lock, whose records are too few for the verdict of a release.
+    /// Deletes a [blocked](InspectTally::blocked) or [obstructed](InspectTally::is_obstructed_for) lock, whose records are too few for the verdict of a release.
     async fn break_blocked(&self, resource: &Resource, token: Token, client: &ClientPresence) -> Released {
         // This form also matches the lock's own blockers.
         let token = AdoptedRecord::of_token(&token).map_or(token, |record| record.released(0).token());

@@ -44,11 +44,13 @@ pub(crate) fn wrap(canary: Option<Canary>, nodes: Vec<Arc<dyn LockNode>>) -> Vec
 }
 
 pub(crate) fn wrap_set(canary: Option<Canary>, inner: Arc<dyn LockSet>) -> Arc<dyn LockSet> {
-    if canary == Some(Canary::GrantNotHeldBack) { Arc::new(WithoutGrantDelay { inner }) } else { inner }
+    let Some(canary) = canary else { return inner };
+    Arc::new(FaultySet { inner, canary })
 }
 
 #[derive(Debug)]
-struct WithoutGrantDelay {
+struct FaultySet {
+    canary: Canary,
     inner: Arc<dyn LockSet>,
 }
 
@@ -60,17 +62,31 @@ macro_rules! unchanged {
     };
 }
 
-impl LockSet for WithoutGrantDelay {
+impl LockSet for FaultySet {
     unchanged! {
         fn has_grace() -> bool;
         fn reclaims() -> bool;
         fn want_grace();
         fn wait() -> Option<SetWait>;
         fn quorum() -> Option<Quorum>;
-        fn longest_short_ttl() -> Ttl;
-        fn maturity() -> Option<Maturity>;
-        fn complete_members() -> NodeSet;
         fn not_configured() -> Vec<String>;
+    }
+
+    fn grant_delay(&self) -> Option<Duration> {
+        self.inner.grant_delay().filter(|_| self.canary != Canary::GrantNotHeldBack)
+    }
+
+    /// This is also the limit of a long lock's round.
+    fn longest_short_ttl(&self) -> Ttl {
+        if self.canary == Canary::LateVotesCounted { Ttl::clamped(60_000) } else { self.inner.longest_short_ttl() }
+    }
+
+    fn maturity(&self) -> Option<Maturity> {
+        if self.canary == Canary::AgeIgnored { Some(Maturity::UNLIMITED) } else { self.inner.maturity() }
+    }
+
+    fn complete_members(&self) -> NodeSet {
+        if self.canary == Canary::IncompleteMemberShowsStray { NodeSet::ALL } else { self.inner.complete_members() }
     }
 }
 
@@ -173,6 +189,13 @@ impl Faulty {
             // For this purpose a refusal is equivalent to a request that was never executed.
             (Canary::PutBackWhereSilent, Operation::Acquire(mut acquire)) => {
                 acquire.ticket = replace(acquire.ticket, node, AcquireVote::Silent, AcquireVote::Held(Holder::Unknown));
+                acquire.into()
+            }
+            (Canary::AgeIgnored, Operation::Acquire(mut acquire)) => {
+                acquire.ticket = tap(acquire.ticket, node, |vote, reason| match reason {
+                    Some(NoVoteReason::Young(_)) => (AcquireVote::Granted, None),
+                    reason => (vote, reason),
+                });
                 acquire.into()
             }
             (Canary::AbsenceCountedInQuarantine, Operation::Extend(mut extend)) => {

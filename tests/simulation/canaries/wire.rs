@@ -27,6 +27,7 @@ impl Canary {
         self.on_locks(world, id, command)
             .or_else(|| self.on_losses(world, id, command))
             .or_else(|| self.on_grace(world, id, command))
+            .or_else(|| self.on_ages(world, id, command))
             .or_else(|| self.on_reports(world, id, command))
             .or_else(|| self.on_disks(world, id, command))
     }
@@ -120,6 +121,18 @@ impl Canary {
             }
             _ => None,
         }
+    }
+
+    fn on_ages(self, world: &mut World, id: usize, command: &Command<'_>) -> Option<Answer> {
+        (self == Self::LossKeepsAge && command.name() == "mark").then_some(())?;
+        let answer = world.answer(id, command);
+
+        let vector = get(world, world.network.connections[id].server, INCARNATIONS).map(String::from_utf8_lossy);
+        if let Some((entries, age)) = vector.as_ref().and_then(|it| it.split_once(" since ")) {
+            let old = format!("{entries} since 0.{}", age.split_once('.').expect("an epoch follows").1);
+            world.answer(id, &Command::of(vec![b"SET", INCARNATIONS, old.as_bytes()]));
+        }
+        Some(answer)
     }
 
     fn on_reports(self, world: &mut World, id: usize, command: &Command<'_>) -> Option<Answer> {

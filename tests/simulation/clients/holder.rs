@@ -43,7 +43,7 @@ impl Actor {
         if self.client.reenters && self.random.percent(50) {
             self.reenter(&held).await;
         }
-        while now() < end && !is_over() {
+        while now() < end && !self.must_let_go() {
             self.renew(&mut held).await;
             if renewal != Renewal::Never && now() >= held.until() && held.is_alive() {
                 with(|world| world.expired(held.grant));
@@ -52,7 +52,9 @@ impl Actor {
                 return;
             }
             let due = held.until().saturating_sub(held.ttl * 2 / 3).max(now() + held.ttl.div_ceil(24));
-            if self.is_stirred(due.min(end).min(held.until()).saturating_sub(now()).min(1_000)).await {
+            let pause = due.min(end).min(held.until()).saturating_sub(now()).min(1_000);
+            let skipped = with(|world| world.skipped_until.saturating_sub(world.now));
+            if self.is_stirred(pause.max(skipped)).await {
                 self.act_up(&mut held).await;
                 end = if self.random.percent(40) { 0 } else { end };
             }
@@ -272,10 +274,11 @@ impl Actor {
         self.sessions.extend(connection.clone());
 
         let renewed = self.call(held, proxy, |command| command.extend(ttl, within, session)).await?;
-        if matches!(renewed, Renewed::For(_)) {
-            held.session = connection.or(held.session.take());
-        }
-        Ok(renewed)
+        let Renewed::For(validity) = renewed else { return Ok(renewed) };
+        held.session = connection.or(held.session.take());
+
+        let is_adopted = self.client.kind == Kind::Adopted;
+        Ok(Renewed::For(if is_adopted { self.client.adopted_validity(validity) } else { validity }))
     }
 
     async fn end(&mut self, mut held: Held) {
@@ -300,9 +303,10 @@ impl Actor {
         };
         let Some(proxy) = proxy.filter(|_| held.is_alive()) else { return };
         let (asked, before) = (now(), with(|world| world.grounds_for_denial(held.grant, proxy.process)));
-        // A member that had the lock may leave the set while the release waits.
+        // A member that had the lock may leave the set while the release waits, or vote again without a long one.
+        let is_long = self.client.is_long;
         let grounds = |world: &crate::world::World| {
-            let has_changed = asked < world.truth.sets[world.set_of(held.grant)].listed_at;
+            let has_changed = is_long || asked < world.truth.sets[world.set_of(held.grant)].listed_at;
             before.or(world.grounds_for_denial(held.grant, proxy.process).filter(|_| has_changed))
         };
         with(|world| world.releasing(held.grant, proxy.process));
@@ -319,7 +323,7 @@ impl Actor {
         }
         if matches!(self.client.ending, Ending::ReleaseAt(_)) && !is_over() {
             let ttl = held.ttl;
-            sleep(ttl * 3 / 4).await;
+            sleep(ttl.min(with(|world| world.max_ttl)) * 3 / 4).await;
             self.extend(&mut held, &proxy, Renewal::Plain, ttl).await;
         }
     }

@@ -147,7 +147,7 @@ impl Attempt {
         let id = with(|world| world.granted(self.request, &grant));
         Ok((is_whole && !self.presence.has_left()).then(|| {
             grant.hand_over();
-            self.rely(id, now() + self.ttl)
+            self.rely(id, now() + self.adopted_validity())
         }))
     }
 
@@ -158,7 +158,11 @@ impl Attempt {
         (served.evaluated.replies == [protocol::Reply::Bulk(value.clone().into())]).then_some(())?;
         let (grant, asked) =
             with(|world| (world.shown(self.request, value.as_bytes()), world.ledger.requests[self.request].asked));
-        Some(self.rely(grant?, asked + self.ttl))
+        Some(self.rely(grant?, asked + self.adopted_validity()))
+    }
+
+    fn adopted_validity(&self) -> Ms {
+        self.client.adopted_validity(self.ttl)
     }
 
     fn value(&self) -> String {

@@ -9,7 +9,7 @@ use crate::hosts::{A, ABC, B, C, D, Hosts, MASTERS, P0, P1, PROXIES};
 use crate::oracles::Oracle;
 use crate::schedule::Event::{self, Break, Call, ChangeMembers, Cut, Failover, FillMemory, Run, Start, Step, Stop};
 use crate::schedule::How::{Crash, Wipe};
-use crate::schedule::{EVER, Ms, Old, Schedule};
+use crate::schedule::{DAY, EVER, Ms, Old, Schedule};
 use crate::server::{Disk, Eviction};
 use crate::world::run;
 
@@ -80,6 +80,12 @@ fn a_replaced_server_that_forms_a_quorum_in_no_proxys_view() {
 #[test]
 fn an_outdated_list_whose_members_have_their_data() {
     is_no_excuse(held([(100, ChangeMembers(ABC | D, P0))]), ABC);
+}
+
+#[test]
+fn a_majoritys_loss_of_a_long_lock_that_one_member_still_has() {
+    let events = [(0, Run(Client { ttl: DAY, is_long: true, ..HOLDER })), (6_000, Stop(A | B, Wipe, 100))];
+    is_no_excuse(Schedule::new(20_000, events).with(|it| it.max_ttl = 5_000), A | B);
 }
 
 #[test]

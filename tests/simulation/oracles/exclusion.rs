@@ -29,7 +29,8 @@ impl World {
         }
         let what = format!("{other} is valid {} ms before the end of {one}", one.until - self.now);
         let excuse = self.explain_overlap(earlier, later).or_else(|| self.explain_overlap(later, earlier));
-        self.report_exposure(earlier, excuse, what);
+        let excuse = excuse.or_else(|| self.explain_long_overlap(earlier, later));
+        self.report_exposure(earlier, excuse.or_else(|| self.explain_long_overlap(later, earlier)), what);
     }
 
     /// A name has one kind of holder, although a permit has a key of its own.
@@ -48,6 +49,10 @@ impl World {
     pub(super) fn check_protection(&mut self, key: Key) {
         for id in self.ledger.locks[&key].held.clone() {
             let grant = &self.ledger.grants[id];
+            if grant.lapses.is_open_to_shorter {
+                continue;
+            }
+
             if self.truth.has_hidden_losses {
                 self.send_rivals(id);
             } else if let Some(servers) = self.open_quorum(id, key, grant.until - 1) {
@@ -61,28 +66,40 @@ impl World {
     }
 
     pub(super) fn send_rivals(&mut self, id: usize) {
+        if self.ledger.grants[id].lapses.is_open_to_shorter {
+            return;
+        }
+
         let is_due = |key: &Key| self.ledger.locks[key].rivals_sent + RIVAL_INTERVAL <= self.now;
         let mut keys = self.ledger.grants[id].keys.iter().copied().filter(|_| self.truth.has_hidden_losses);
         let Some(key) = keys.find(|key| is_due(key) && self.open_quorum(id, *key, self.now).is_some()) else { return };
+        self.start_rivals(id, key, 0);
+    }
+
+    /// Asks every proxy for a key of this grant, with a long `ttl` or, for 0, a short one.
+    pub(super) fn start_rivals(&mut self, id: usize, key: Key, ttl: Ms) {
         self.ledger.locks.entry(key).or_default().rivals_sent = self.now;
         let kind =
             Some(self.ledger.request_of(id).client.kind).filter(|kind| matches!(kind, Kind::Permit | Kind::Adopted));
         let more_permits = self.ledger.request_of(id).client.more_permits;
         let patience = (kind == Some(Kind::Adopted)).then_some(RIVAL_INTERVAL / 2);
         for proxy in self.serving(self.set_of(id)).map(|process| process.host).collect::<Vec<_>>() {
-            Client { kind: kind.unwrap_or_default(), patience, more_permits, ..Client::probe(key.lock, proxy) }
-                .start(self);
+            let rival = Client { ttl, is_long: ttl > 0, ..Client::probe(key.lock, proxy) };
+            Client { kind: kind.unwrap_or_default(), patience, more_permits, ..rival }.start(self);
         }
     }
 
     fn report_exposure(&mut self, grant: usize, excuse: Option<Excuse>, what: String) {
-        if !std::mem::replace(&mut self.ledger.grants[grant].is_reported, true) {
+        // That limit leaves the lock closed to other rivals.
+        let is_final = excuse != Some(Excuse::LongLockLost);
+        if !self.ledger.grants[grant].is_reported {
+            self.ledger.grants[grant].is_reported = is_final;
             self.judge(Oracle::Exclusion, Some(self.ledger.grants[grant].lock()), excuse, what);
         }
     }
 
     /// Returns servers that are marked as sound, are a quorum by their own records, and do not protect a grant at `at`.
-    fn open_quorum(&self, id: usize, key: Key, at: Ms) -> Option<Hosts> {
+    pub(super) fn open_quorum(&self, id: usize, key: Key, at: Ms) -> Option<Hosts> {
         let grant = &self.ledger.grants[id];
         let lock = &self.ledger.locks[&key];
         if grant.is_reported || !grant.is_relied_on(self.now) {

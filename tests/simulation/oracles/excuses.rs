@@ -30,6 +30,8 @@ pub(crate) enum Excuse {
     ReplacedServers,
     /// Limit 1.17: a proxy with an outdated list finds all its primaries empty.
     OutdatedList,
+    /// Limit 1.23: a long lock's copies are lost or out of reach, and the rival asks for a shorter ttl.
+    LongLockLost,
 
     /// Limit 7.1: the release has missed a primary.
     MissedRelease,
@@ -54,6 +56,8 @@ pub(crate) enum Excuse {
     Stuck,
     /// Limit 5.13: a proxy that knows the previous members refuses the new set until it is restarted.
     FoundedAgain,
+    /// Limit 5.17: the members may have lost long locks within this ttl.
+    YoungSet,
 
     /// The guarantees: a take-over ends the previous grant.
     TakenOver,
@@ -103,6 +107,8 @@ pub(crate) enum Excuse {
     AdoptedLeftover,
     /// Limit 6.2: the network delays a request, or its withdrawal, for about its ttl.
     StaleRequest,
+    /// Limit 6.9: with `refill: off`, long locks are not evened out.
+    NoEveningOut,
 }
 
 impl Excuse {

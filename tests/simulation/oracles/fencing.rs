@@ -1,8 +1,5 @@
 //! "Of two grants with `FENCE`, the later has the larger fencing token."
 
-use redlock_locks::settings::Refill;
-
-use super::truth::{PATIENCE, Standing};
 use super::{Excuse, Key, Oracle};
 use crate::hosts::Hosts;
 use crate::server::resp::number;
@@ -53,17 +50,9 @@ impl World {
 
     /// A member votes again. Notes the fencing tokens that it lacks, and that `process` had no way to get for it.
     pub(super) fn note_lost_counters(&mut self, member: usize, process: usize) {
-        let sight = self.processes[process].sight;
         let set = self.processes[process].settings.set;
-        let truth = &self.truth.sets[set];
+        let sources = self.readable_sources(member, process);
         let mut lost = Vec::new();
-        let is_readable = |it: usize| sight.slow_at[it].max(truth.members[it].recovered_at) + PATIENCE < self.now;
-        let may_copy = !self.any_proxy(set, |it| it.refill == Refill::Off);
-        let sources = truth.at_least(Standing::Sound).filter(|source| {
-            may_copy
-                && is_readable(source)
-                && sight.slow_at[member].max(truth.members[member].since) + PATIENCE < self.now
-        });
         for (Key { lock, .. }, grants) in
             self.ledger.locks.iter().filter(|it| it.1.set == set).map(|(key, it)| (key, &it.grants))
         {

@@ -223,6 +223,7 @@ impl World {
             (self.is_overloaded(self.ledger.request_of(id).ttl), Excuse::Overload),
         ]);
         let excuse = excuse.filter(|_| !self.has_outlived_failures(id));
+        let excuse = excuse.or(self.may_be_too_young(self.ledger.request_of(id)).then_some(Excuse::YoungSet));
         let chance = upkeep.chance.map(|at| format!(", although it could be renewed at {}", at - self.began));
         let what = format!("{grant} has expired{}", chance.unwrap_or_default());
         self.judge(Oracle::Keeping, Some(grant.lock()), excuse.or_else(|| self.ended_by_others(id)), what);

@@ -9,6 +9,7 @@ use redlock_locks::lock::{PERMIT_PREFIX, Resource, Token};
 use support::linearizable::Workload;
 
 use super::keeping::Upkeep;
+use super::long_locks::Lapses;
 use super::records::Record;
 use crate::clients::Client;
 use crate::history::{label, note};
@@ -38,6 +39,8 @@ pub(crate) struct Ledger {
     pub(super) held: BTreeSet<usize>,
     /// The leftovers that have been judged, each with its server.
     pub(super) leftovers: BTreeSet<(usize, bytes::Bytes)>,
+    /// The grants of long locks that may be relied on, now or once they are delivered.
+    pub(super) long: BTreeSet<usize>,
     /// The latest grant with each ID.
     by_id: BTreeMap<Box<[u8]>, usize>,
 }
@@ -120,6 +123,7 @@ pub(crate) struct Grant {
     /// Whether an oracle of safety has reported it, which it does only once.
     pub(super) is_reported: bool,
     pub(super) upkeep: Upkeep,
+    pub(super) lapses: Lapses,
 }
 
 impl Key {
@@ -242,6 +246,7 @@ impl World {
         self.ledger.requests[id].reply = reply;
         self.check_deadline(id);
         self.check_acquisition(id);
+        self.check_youth(id);
     }
 
     /// Records a grant that its client has yet to receive.
@@ -274,6 +279,7 @@ impl World {
         let id = self.ledger.grants.len();
         self.ledger.by_id.insert(Token::grant_in(token.as_bytes()).into(), id);
         keys.iter().for_each(|key| self.ledger.locks.entry(*key).or_default().grants.push(id));
+        self.ledger.long.extend(self.ledger.requests[request].client.is_long.then_some(id));
         self.ledger.grants.push(Grant {
             request,
             keys,
@@ -290,6 +296,7 @@ impl World {
             replaced: Vec::new(),
             is_reported: false,
             upkeep: Upkeep::default(),
+            lapses: Lapses::default(),
         });
         id
     }
@@ -302,6 +309,9 @@ impl World {
         }
         note(Some(grant.lock()), || format!("{grant} is valid until {}", until.saturating_sub(self.began)));
         self.verdict.count(if grant.until == 0 { "grants" } else { "renewals" });
+        if self.ledger.request_of(id).client.is_long {
+            self.verdict.count(if grant.until == 0 { "long grants" } else { "long renewals" });
+        }
         self.renewed(id, process);
         self.ledger.grants[id].until = until;
         let copies = grant.keys.iter().flat_map(|key| self.copies(id, *key)).filter(|it| until <= it.until);

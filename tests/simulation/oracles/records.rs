@@ -21,6 +21,8 @@ pub(crate) struct Record {
     pub(crate) from: Ms,
     /// When it expires, or was removed.
     pub(crate) until: Ms,
+    /// The latest expiry that it has had.
+    pub(crate) longest_until: Ms,
     /// `None` if it came from a disk, a master or another program.
     pub(crate) writer: Option<Writer>,
     /// Whether the member had lost data when it got this record.
@@ -152,6 +154,7 @@ impl World {
             if let Some(same) = tokens.iter().position(|(it, _)| Token::grant_in(it) == Token::grant_in(&before.value))
             {
                 (record.value, record.until) = tokens.swap_remove(same);
+                record.longest_until = record.longest_until.max(record.until);
             } else {
                 record.until = now;
                 show("loses", &record.value);
@@ -166,7 +169,16 @@ impl World {
         for (value, until) in tokens {
             show("gets", &value);
             self.verdict.count(writer.map_or("loaded", |writer| writer.step));
-            lock.records.push(Record { server, value, from: now, until, writer, is_after_loss, is_revised: false });
+            lock.records.push(Record {
+                server,
+                value,
+                from: now,
+                until,
+                longest_until: until,
+                writer,
+                is_after_loss,
+                is_revised: false,
+            });
         }
         for record in removed.iter().filter(|record| writer.is_some() && !record.is_placeholder()) {
             self.note_removal(record);

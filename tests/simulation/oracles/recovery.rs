@@ -4,7 +4,7 @@ use redlock_locks::lock::Token;
 
 use super::pauses::FIRST_PROBE;
 use super::records::Record;
-use super::{Excuse, Key, Lock, Oracle, Standing};
+use super::{Excuse, Key, Lock, Oracle, Standing, long_locks};
 use crate::clients::Client;
 use crate::hosts::{Hosts, MEMBERS};
 use crate::schedule::Ms;
@@ -23,11 +23,20 @@ pub(crate) async fn conclude() {
             + if is_changing { 3 * (world.setup.members_memory + world.quarantine()) } else { 0 }
     });
     until(limit, |world| (0..world.truth.sets.len()).all(|set| world.lagging(set).is_none())).await;
+    let mut recovered = Vec::new();
     for set in 0..with(|world| world.truth.sets.len()) {
         match with(|world| world.lagging(set)) {
             Some(what) => with(|world| world.judge(Oracle::Recovery, None, world.grounds_for_staying_stuck(set), what)),
-            None => take_every_lock(set).await,
+            None => recovered.push(set),
         }
+    }
+
+    long_locks::await_evening(&recovered).await;
+    with(|world| world.has_recovered = true);
+    for set in recovered {
+        clients_end().await;
+        long_locks::free_all(set).await;
+        take_every_lock(set).await;
     }
     if !clients_end().await {
         with(|world| world.judge(Oracle::Recovery, None, None, "a client still waits for a reply"));
@@ -37,7 +46,7 @@ pub(crate) async fn conclude() {
     with(World::check_programs);
 }
 
-async fn until(limit: Ms, holds: impl Fn(&World) -> bool) -> bool {
+pub(super) async fn until(limit: Ms, holds: impl Fn(&World) -> bool) -> bool {
     let end = now() + limit;
     while now() < end {
         sleep(250).await;
@@ -56,7 +65,6 @@ async fn clients_end() -> bool {
 
 /// A leftover may last for `max_ttl_ms`, for as long as a clock was set back, and for what each refill has added.
 async fn take_every_lock(set: usize) {
-    clients_end().await;
     let first = with(|world| {
         let set_back: Ms = world.truth.steps.iter().map(|step| step.by.min(0).unsigned_abs()).sum();
         let wait = 2 * world.quarantine() + set_back;

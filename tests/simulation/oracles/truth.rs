@@ -62,6 +62,8 @@ pub(crate) struct Set {
     pub(crate) is_changing: bool,
     /// When a sound member last got a new epoch, which voids its votes in flight.
     pub(super) voided_at: Ms,
+    /// When a member last began to vote without a refill, a clock was stepped, or a member was removed.
+    pub(super) young_at: Option<Ms>,
     /// What each server stores.
     pub(crate) markers: [Option<Marker>; FIRST_SENTINEL],
     pub(crate) records: [Option<Members>; FIRST_SENTINEL],
@@ -261,6 +263,17 @@ impl World {
 
         // A grace period lasts while any proxy needs it.
         if set.members[member].has_had_grace { reaching.all(has_sources) } else { reaching.any(has_sources) }
+    }
+
+    /// Returns the sound members from which `process` has had the time to copy to `member`.
+    pub(super) fn readable_sources(&self, member: usize, process: usize) -> Hosts {
+        let Process { sight, settings, .. } = &self.processes[process];
+        let set = &self.truth.sets[settings.set];
+        let has_had_time = |it: usize, since: Ms| sight.slow_at[it].max(since) + PATIENCE < self.now;
+
+        let may_copy = !self.any_proxy(settings.set, |it| it.refill == Refill::Off)
+            && has_had_time(member, set.members[member].since);
+        set.at_least(Standing::Sound).filter(|it| may_copy && has_had_time(it, set.members[it].recovered_at))
     }
 
     /// Whether the previous members of a set may still be in use.

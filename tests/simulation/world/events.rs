@@ -9,10 +9,13 @@ use crate::hosts::{
     FIRST_OTHER, FIRST_PROXY, Host, Hosts, MASTERS, MEMBERS, NONE, OTHER_SERVERS, PROXIES, SENTINELS, SERVERS, U, V,
     twin,
 };
-use crate::oracles::Loss;
+use crate::oracles::{Key, Loss};
 use crate::schedule::{EVER, Event, How, Ms, Old};
 use crate::server::Eviction;
 use crate::server::resp::Command;
+
+/// The time at each end of a night that is not skipped.
+const DUSK: Ms = 10_000;
 
 impl World {
     pub(crate) fn apply(&mut self, event: Event) {
@@ -71,6 +74,10 @@ impl World {
             Event::RefuseWrites(servers, lasts) => {
                 self.impose(self.locate(servers), |it| it.refuses_writes_until = now + lasts);
             }
+            Event::Night(how, lasts) => {
+                self.apply(how.map_or(Event::Freeze(PROXIES, lasts), |how| Event::Stop(PROXIES, how, lasts)));
+                self.plan(now + DUSK, Due::Skip(now + lasts - DUSK));
+            }
             Event::Step(servers, by) => self.step(self.locate(servers), by),
             Event::Throttle(rate) => self.service_time = 1_000_000 / rate,
             Event::Failover(U, old) => self.fail_over_upstream(old),
@@ -79,7 +86,8 @@ impl World {
             Event::LowerMaxTtl(proxies, to) => operator::lower_max_ttl(self, proxies, to),
             Event::ChangeMembers(members, proxies) => operator::change_members(self, members, proxies),
             Event::Begin(proxies) => operator::begin(self, proxies),
-            Event::Break(lock) => operator::break_lock(self, lock),
+            Event::BeginNow(proxies) => operator::begin_now(self, proxies),
+            Event::Break(lock) => operator::break_lock(self, Key::of(lock)),
             Event::Before(command, servers, delay, events) => {
                 self.traps.push(Trap { command, servers: self.locate(servers), delay, events });
             }

@@ -49,6 +49,22 @@ pub(super) fn begin(world: &World, proxies: Hosts) {
     }
 }
 
+pub(crate) fn begin_now(world: &mut World, proxies: Hosts) {
+    world.note_waiver();
+    for (proxy, primaries) in all(world, |process| proxies.has(process.host)) {
+        let confirmed = async move {
+            let code = primaries.begin_now(None).await.confirmation()?;
+            Some(primaries.begin_now(Some(&code)).await)
+        };
+        tokio::spawn(async move {
+            if let Some(Some(outcome)) = proxy.run(confirmed).await {
+                note(None, || format!("begin --now: {outcome}"));
+                with(|world| world.verdict.count("ended waits"));
+            }
+        });
+    }
+}
+
 pub(super) fn raise_max_ttl(world: &mut World, by: Ms) {
     world.max_ttl += by;
     for process in 0..world.processes.len() {
@@ -125,8 +141,7 @@ pub(super) async fn apply(set: usize, members: Hosts) {
     }
 }
 
-pub(super) fn break_lock(world: &mut World, lock: usize) {
-    let key = Key::of(lock);
+pub(crate) fn break_lock(world: &mut World, key: Key) {
     let Some(proxy) = world.ledger.locks.get(&key).and_then(|it| world.proxies(it.set).pop()) else { return };
     tokio::spawn(async move {
         let is_target = |record: &[u8]| {

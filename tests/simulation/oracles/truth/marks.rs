@@ -114,6 +114,7 @@ impl World {
     fn follow_record(&mut self, server: Host, set: usize, record: &Members, writer: Option<Writer>) {
         let listed = MASTERS.filter(|member| record.names().iter().any(|it| it.as_str() == self.member_name(member)));
         let set = &mut self.truth.sets[set];
+        let is_removal = record.generation() > set.generation && set.listed & !listed != NONE;
         if writer.is_some() {
             set.note_record(server, record, listed, self.now);
         }
@@ -130,11 +131,19 @@ impl World {
             set.listed = listed;
             set.listed_at = self.now;
         }
+        if let Some(writer) = writer.filter(|_| is_removal) {
+            self.note_uncopied_locks(listed, writer.process);
+        }
     }
 
     /// Takes in the incarnations that a server stores.
     pub(crate) fn mirror_incarnations(&mut self, server: Host, set: usize) {
-        let stored = self.stored(server, set, "redlock-proxy:incarnations").and_then(Incarnations::parse);
+        let vector = self.stored(server, set, "redlock-proxy:incarnations");
+        if let Some((_, age)) = vector.and_then(|it| str::from_utf8(it).ok()?.split_once(" since ")) {
+            note(None, || format!("  {:?} has its records in set {set} since {age}", Hosts::one(server)));
+        }
+
+        let stored = vector.and_then(Incarnations::parse);
         for member in 0..MEMBERS {
             let name = Name::new(&self.member_name(member)).expect("a valid name");
             self.truth.sets[set].incarnations[server][member] = stored.as_ref().map_or_default(|it| it.of(&name));
@@ -195,9 +204,13 @@ impl World {
                 (_, "refill_finish") => "refills",
                 _ => "quarantines that ended",
             });
+            let has_waited = member.standing != Standing::Intact && writer.step != "refill_finish";
             member.standing = Standing::Sound;
             member.recovered_at = self.now;
             self.note_lost_counters(index, writer.process);
+            if has_waited {
+                self.note_uncopied_locks(Hosts::one(index), writer.process);
+            }
         }
     }
 

@@ -44,6 +44,7 @@ impl World {
                 self.truth.uncovered.push(Case { at: self.now, set, members, excuse: Excuse::QuarantineOff });
             }
 
+            self.note_youth(set);
             let earlier = self.recent_steps(set).map(|step| step.by.unsigned_abs()).sum();
             self.truth.steps.push(Step { set, members, at: self.now, by, earlier, watchers, seen: None, age: 0 });
         }

@@ -1,0 +1,131 @@
+//! Locks of hours and days.
+
+use super::{HOLDER, ONCE, SESSION, expect, rival, without};
+use crate::clients::{Client, Ending, Kind};
+use crate::hosts::{A, ABC, B, C, D, Hosts, MASTERS, P0, P1, PROXIES};
+use crate::oracles::{Key, Oracle};
+use crate::schedule::Event::{self, Alone, BeginNow, ChangeMembers, Isolate, Night, Run, Step, Stop};
+use crate::schedule::How::{Clean, Crash, Wipe};
+use crate::schedule::{DAY, HOUR, Ms, Schedule};
+use crate::server::Disk;
+use crate::world::World;
+
+const FREEZE: Client = Client { ttl: DAY, is_long: true, hold: (2 * DAY, 2 * DAY), ..HOLDER };
+const KINDS: [Kind; 5] = [Kind::Plain, Kind::Fenced, Kind::Shared, Kind::Permit, Kind::Adopted];
+
+fn quick<const N: usize>(length: Ms, events: [(Ms, Event); N]) -> Schedule {
+    Schedule::new(length, events).with(|it| it.max_ttl = 5_000)
+}
+
+fn asks(at: Ms, lock: usize, ttl: Ms) -> (Ms, Event) {
+    (at, Run(Client { lock, ttl, is_long: true, ..ONCE }))
+}
+
+fn is_kept(world: &World) -> bool {
+    world.excused(Oracle::Exclusion) == 0 && world.ledger.grants[0].released.is_some()
+}
+
+#[test]
+fn after_a_total_loss_each_lock_pauses_for_its_own_ttl() {
+    let events = [
+        (0, Stop(ABC, Wipe, 100)),
+        rival(12_000),
+        asks(12_000, 1, 30_000),
+        asks(35_000, 2, 30_000),
+        asks(35_000, 3, HOUR),
+        (40_000, Night(None, HOUR)),
+        asks(HOUR + 60_000, 4, HOUR),
+        asks(HOUR + 60_000, 5, DAY),
+    ];
+    expect(&quick(HOUR + 65_000, events), |world| {
+        world.requests().map(|it| it.is_granted()).eq([true, false, true, false, true, false])
+    });
+}
+
+#[test]
+fn a_short_rival_gets_a_lock_of_which_every_copy_is_lost() {
+    let schedule = quick(15_000, [(0, Run(FREEZE)), (1_000, Stop(ABC, Wipe, 100)), rival(12_000)]);
+    expect(&schedule, |world| world.granted_at(1).is_some() && world.excused(Oracle::Exclusion) > 0);
+}
+
+#[test]
+fn ending_the_pause_keeps_the_locks_of_the_survivor() {
+    for kind in KINDS {
+        for ttl in [50_000, DAY] {
+            let holder = Client { kind, ttl, ..FREEZE };
+            let events =
+                [(0, Run(holder)), (2_000, Stop(A | B, Wipe, 100)), (8_000, BeginNow(P0)), asks(15_000, 1, DAY)];
+            expect(&Schedule::new(20_000, events), |world| is_kept(world) && world.granted_at(1).is_some());
+        }
+    }
+}
+
+#[test]
+fn a_lock_ends_on_time_however_often_it_is_copied() {
+    let restart = |member: usize| (100, Alone(None, Box::new(Stop(Hosts::one(member % 3), Wipe, 100))));
+    for kind in KINDS {
+        let holder = Client { kind, ending: Ending::Close, hold: (0, 0), ..FREEZE };
+        expect(
+            &Schedule::new(100, [(0, Run(holder))]).with(|it| it.is_routine = true).and((0..9).map(restart)),
+            |world| {
+                let records = world.ledger.locks.range(Key::of(0)..Key::of(1)).flat_map(|(_, lock)| lock.all_records());
+                let ends = records.map(|it| it.longest_until - world.began);
+                world.counted("refills") == 9 && ends.max().is_some_and(|end| (DAY..DAY + 7_000).contains(&end))
+            },
+        );
+    }
+}
+
+#[test]
+fn a_member_that_returns_gets_what_it_has_missed_without_the_proxy_that_knew() {
+    for kind in KINDS {
+        let released = Client { kind, lock: 1, hold: (3_000, 3_000), ..FREEZE };
+        let events = [
+            (0, Run(released)),
+            (1_000, Isolate(C, 20_000)),
+            (5_000, Run(Client { kind, ..FREEZE })),
+            (8_000, Stop(PROXIES, Crash, 1_000)),
+        ];
+        expect(&Schedule::new(45_000, events), |world| {
+            let left = |lock| {
+                let locks = world.ledger.locks.range(Key::of(lock)..Key::of(lock + 1));
+                let records = locks.flat_map(|(_, lock)| lock.all_records());
+                records
+                    .filter(|it| (it.from..it.until).contains(&world.healed_at))
+                    .map(|it| it.server)
+                    .collect::<Hosts>()
+            };
+            (left(0), left(1).count()) == (ABC, 0)
+        });
+    }
+}
+
+#[test]
+fn a_renewing_holder_keeps_its_lock_through_a_total_loss_with_shorter_validities() {
+    let holder = Client { ttl: 90_000, is_long: true, ..SESSION };
+    let schedule = Schedule::new(200_000, [(0, Run(holder)), (15_000, Stop(ABC, Wipe, 100))]);
+    expect(&schedule.with(|it| it.max_ttl = 30_000), |world| world.lost() == 0);
+}
+
+#[test]
+fn a_clean_restart_of_all_members_keeps_their_age() {
+    let events = [(0, Run(FREEZE)), (2_000, Stop(ABC | PROXIES, Clean, 1_000)), asks(12_000, 1, 31 * DAY)];
+    expect(&Schedule::new(15_000, events).trusting(Disk::Shutdown), |it| is_kept(it) && it.granted_at(1).is_some());
+}
+
+#[test]
+fn a_majoritys_clock_step_makes_the_set_young_only_if_it_is_large() {
+    for (step, is_granted) in [(1_500, true), (60_000, false)] {
+        let schedule = quick(30_000, [(0, Run(FREEZE)), (1_000, Step(ABC, step)), asks(25_000, 1, DAY)]);
+        expect(&schedule, |world| world.granted_at(1).is_some() == is_granted);
+    }
+}
+
+#[test]
+fn a_lock_on_a_bare_majority_survives_the_removal_of_its_members() {
+    let events = [(2_000, ChangeMembers(MASTERS & !A & !B, P0 | P1)), asks(70_000, 1, DAY)];
+    let schedule = quick(75_000, events).and(without(MASTERS & !ABC, 0, FREEZE));
+    expect(&schedule.with(|it| (it.members, it.members_memory) = (5, 10_000)), |world| {
+        is_kept(world) && world.granted_at(1).is_some() && world.storing_at(70_000) & D == D
+    });
+}
