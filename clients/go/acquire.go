@@ -31,8 +31,9 @@ var errSilent error = &net.OpError{Op: "read", Net: "tcp", Err: os.ErrDeadlineEx
 type grant struct {
 	owner string
 	token any
-	until time.Time
-	fence int64
+	// The validity counts from sent, and ends at until.
+	sent, until time.Time
+	fence       int64
 }
 
 type outcome struct {
@@ -263,7 +264,7 @@ func (a *acquisition) request(ctx context.Context, owner string, isOrphan bool, 
 	if len(fields) < 2 {
 		return nil, err
 	}
-	granted := &grant{owner: owner, token: fields[0], until: sent.Add(milliseconds(fields[1]))}
+	granted := &grant{owner: owner, token: fields[0], sent: sent, until: sent.Add(milliseconds(fields[1]))}
 	if len(fields) > 2 {
 		granted.fence, _ = fields[2].(int64)
 	}

@@ -24,7 +24,7 @@ const NoWait time.Duration = -1
 type Lock struct {
 	// Keys are taken together.
 	Keys []string
-	// TTL is the time for which the lock outlives a crashed holder. The default is 30 s.
+	// TTL is the time for which the lock outlives a crashed holder, up to 31 days. The default is 30 s.
 	TTL time.Duration
 	// Wait limits the time to wait for the lock: the call returns within 2 s of its end. By default only the context does.
 	Wait          time.Duration

@@ -10,8 +10,12 @@ import (
 	"time"
 )
 
-// For how long a renewal may delay the others.
-const quickRenewal = 500 * time.Millisecond
+const (
+	// For how long a renewal may delay the others.
+	quickRenewal = 500 * time.Millisecond
+	// How long one request for a renewal may take. With a longer ttl, retries keep the pace of this one.
+	longestRenewal = time.Minute
+)
 
 // A Term is the context of work under a lock. It ends with the lock, and its Done and Err read the clock.
 type Term struct {
@@ -31,10 +35,12 @@ type Term struct {
 	isBroken     atomic.Bool
 	mutex        sync.Mutex
 	until        time.Time
+	renewAt      time.Time
 }
 
 func newTerm(ctx context.Context, client *Client, lock Lock, granted *grant) *Term {
 	t := &Term{Fence: granted.fence, Owner: granted.owner, client: client, lock: lock, token: granted.token, until: granted.until}
+	t.renewAt = renewalTime(granted.sent, granted.until)
 	t.Context, t.cancel = context.WithCancelCause(ctx)
 	// Work that ctx has cancelled still needs its lock to finish.
 	renewing, stop := context.WithCancel(context.Background())
@@ -70,7 +76,7 @@ func (t *Term) Release() (err error) {
 	until := time.Now().Add(t.left())
 	t.stopRenewing()
 	t.cancel(ErrLost)
-	t.setUntil(time.Time{})
+	t.invalidate()
 
 	// The release goes on in the background if the caller has a loss to learn of, or while no proxy answers.
 	released := t.client.background(func() { t.giveBack(until) })
@@ -106,22 +112,41 @@ func (t *Term) left() time.Duration {
 	return max(left, 0)
 }
 
-// setUntil prolongs a lock that is still valid, or ends it with the zero time.
-func (t *Term) setUntil(until time.Time) {
+func (t *Term) invalidate() {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
-	if until.IsZero() || time.Until(t.until) > 0 && until.After(t.until) {
+	t.until = time.Time{}
+}
+
+// prolong records a renewal, unless the lock has ended.
+func (t *Term) prolong(sent, until time.Time) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	if time.Until(t.until) <= 0 {
+		return
+	}
+	if until.After(t.until) {
 		t.until = until
 	}
+	// A young set cuts a renewal, and may keep the lock for only that long, whatever an earlier reply has promised.
+	t.renewAt = renewalTime(sent, until)
+}
+
+func renewalTime(sent, until time.Time) time.Time { return sent.Add(until.Sub(sent) / 3) }
+
+func (t *Term) untilRenewal() time.Duration {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	return time.Until(t.renewAt)
 }
 
 // keep asks one proxy after another, without giving up on a slow one, until the lock is renewed or lost.
 func (t *Term) keep(ctx context.Context) {
-	due := t.lock.TTL * 2 / 3
-	for t.left() > 0 && sleep(ctx, t.left()-due) {
+	patience := min(t.lock.TTL, longestRenewal) / 10
+	for t.left() > 0 && sleep(ctx, t.untilRenewal()) {
 		renewal, end := context.WithCancel(ctx)
 		first, isRetried := int(t.client.current.Load()), make([]atomic.Bool, len(t.client.proxies))
-		for index := first; ctx.Err() == nil && t.left() > 0 && t.left() <= due; index++ {
+		for index := first; ctx.Err() == nil && t.left() > 0 && t.untilRenewal() <= 0; index++ {
 			retried := &isRetried[index%len(isRetried)]
 			isQuick := index == first || retried.Swap(true)
 			attempt, done := context.WithCancel(ctx)
@@ -131,7 +156,7 @@ func (t *Term) keep(ctx context.Context) {
 					retried.Store(false)
 				}
 			}()
-			if sleep(attempt, min(t.lock.TTL/10, t.left())) && t.left() <= due {
+			if sleep(attempt, min(patience, t.left())) && t.untilRenewal() <= 0 {
 				silence := fmt.Errorf("no reply from the proxy at %s", t.client.at(index).options.Addr)
 				t.lastError.CompareAndSwap(nil, &silence)
 			}
@@ -143,7 +168,7 @@ func (t *Term) keep(ctx context.Context) {
 func (t *Term) extend(ctx context.Context, index int, isQuick bool) {
 	sent, line, limit, longest := time.Now(), t.client.at(index).keeping, timeout, quickRenewal
 	if !isQuick {
-		line, limit, longest = t.client.at(index).retrying, timeout+t.left(), t.lock.TTL
+		line, limit, longest = t.client.at(index).retrying, timeout+min(t.left(), longestRenewal), longestRenewal
 	}
 	words := t.lock.command("EXTEND", t.token, t.lock.TTL.Milliseconds())
 	reply, err := line.send(ctx, claim{t.lock.Keys, t.token}, limit, func() []any {
@@ -164,11 +189,11 @@ func (t *Term) extend(ctx context.Context, index int, isQuick bool) {
 		}
 		// The lock has expired or was broken, which ErrLost alone reports.
 		t.lastError.Store(nil)
-		t.setUntil(time.Time{})
+		t.invalidate()
 		// keep may be waiting for the reply to a later attempt.
 		t.cancel(ErrLost)
 	default:
-		if t.setUntil(sent.Add(milliseconds(reply))); t.Held() {
+		if t.prolong(sent, sent.Add(milliseconds(reply))); t.Held() {
 			t.lastError.Store(nil)
 		}
 	}

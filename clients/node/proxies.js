@@ -14,6 +14,7 @@ const RETRY_DELAY = 100;
 const LOG_INTERVAL = 10_000;
 /** The minimum time between a lane's trials. If the whole set is down, every connection is refused. */
 const TRIAL_PAUSE = 1_000;
+/** Node runs a timer that is longer, about 25 days, immediately. */
 const LONGEST_TIMER = 2 ** 31 - 1;
 
 /** @param {string} message */
@@ -427,6 +428,7 @@ class Proxies {
   }
 }
 
+exports.LONGEST_TIMER = LONGEST_TIMER;
 exports.Proxies = Proxies;
 exports.RETRY_DELAY = RETRY_DELAY;
 exports.before = before;

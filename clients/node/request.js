@@ -6,7 +6,7 @@ const { TIMEOUT, Unsent, now } = require('./line.js');
 const { before, causeOf, isDraining, isProxyFailure, isTransient, warnOnce } = require('./proxies.js');
 
 /** @typedef {import('./proxies.js').Proxies} Proxies */
-/** @typedef {{ owner: string, token: string, until: number, fence?: number }} Grant */
+/** @typedef {{ owner: string, token: string, sent: number, until: number, fence?: number }} Grant */
 
 const LONGEST_WAIT = 10_000;
 const LONGEST_SHARED_WAIT = 1_000;
@@ -267,7 +267,7 @@ class Acquisition {
     try {
       const reply = await proxies.send(index, line, limit, () => words, () => this.#isCancelled);
       if (own) proxies.at(index).spares.giveBack(own);
-      return reply && { owner, token: reply[0], until: sent + Number(reply[1]), fence: reply[2] && Number(reply[2]) };
+      return reply && { owner, token: reply[0], sent, until: sent + Number(reply[1]), fence: reply[2] && Number(reply[2]) };
     } catch (error) {
       close();
       const isSettled = error instanceof Unsent || /** @type {Error} */ (error).name === 'ReplyError';

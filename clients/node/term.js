@@ -2,11 +2,13 @@
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
 const { TIMEOUT, now } = require('./line.js');
-const { RETRY_DELAY, causeOf, warn, within } = require('./proxies.js');
+const { LONGEST_TIMER, RETRY_DELAY, causeOf, warn, within } = require('./proxies.js');
 const { release } = require('./request.js');
 
 /** Milliseconds for which a renewal may delay the others. */
 const QUICK_RENEWAL = 500;
+/** Milliseconds that one request for a renewal may take. With a longer ttl, retries keep the pace of this one. */
+const LONGEST_RENEWAL = 60_000;
 
 class LockLostError extends Error {
   name = 'LockLostError';
@@ -37,7 +39,8 @@ class Term {
   #released;
   /** @type {NodeJS.Timeout | undefined} */
   #timer;
-  #until;
+  #until = 0;
+  #renewAt = 0;
   #token;
   #proxies;
   #request;
@@ -47,11 +50,11 @@ class Term {
    * @param {import('./request.js').Request} request
    * @param {import('./request.js').Grant} grant
    */
-  constructor(proxies, request, { owner, token, until, fence }) {
+  constructor(proxies, request, { owner, token, sent, until, fence }) {
     this.#proxies = proxies;
     this.#request = request;
     this.#token = token;
-    this.#until = until;
+    this.#prolong(sent, until);
     this.owner = owner;
     this.fence = fence;
     proxies.onClosing.add(this.#schedule);
@@ -126,27 +129,38 @@ class Term {
     this.#controller?.abort(this.#loss);
   }
 
+  /**
+   * @param {number} sent When the successful request was sent.
+   * @param {number} until The end of the validity in its reply.
+   */
+  #prolong(sent, until) {
+    this.#until = Math.max(this.#until, until);
+    this.#lastError = undefined;
+    // A young set cuts a renewal, and may keep the lock for only that long, whatever an earlier reply has promised.
+    this.#renewAt = sent + (until - sent) / 3;
+  }
+
   /** The timer keeps the process alive while it holds the lock, unless the client is closed. */
   #schedule = () => {
     clearTimeout(this.#timer);
     if (!this.#isHeld()) return;
-    const left = this.#until - now();
     this.#timer = this.#proxies.closing.aborted
-      ? setTimeout(this.#schedule, left).unref()
-      : setTimeout(() => this.#renew().then(this.#schedule), Math.max(0, left - (this.#request.ttl * 2) / 3));
+      ? setTimeout(this.#schedule, Math.min(this.#until - now(), LONGEST_TIMER)).unref()
+      : setTimeout(() => this.#renew().then(this.#schedule), Math.max(0, this.#renewAt - now()));
   };
 
   /** Asks one proxy after another, without giving up on a slow one, until the lock is renewed or lost. */
   async #renew() {
-    const [proxies, before, first] = [this.#proxies, this.#until, this.#proxies.current];
+    const [proxies, due, first] = [this.#proxies, this.#renewAt, this.#proxies.current];
+    const patience = Math.min(this.#request.ttl, LONGEST_RENEWAL) / 10;
     const retried = new Set();
-    for (let index = first; this.#isHeld() && this.#until === before && !proxies.closing.aborted; index++) {
+    for (let index = first; this.#isHeld() && this.#renewAt === due && !proxies.closing.aborted; index++) {
       const proxy = proxies.at(index);
       const isQuick = index === first || retried.has(proxy);
       if (!isQuick) retried.add(proxy);
       const attempt = this.#extend(index, isQuick).finally(() => isQuick || retried.delete(proxy));
-      await within(attempt, Math.max(0, Math.min(this.#request.ttl / 10, before - now())));
-      if (this.#until === before) this.#lastError ??= new Error(`no reply from the proxy at ${proxy.name}`);
+      await within(attempt, Math.max(0, Math.min(patience, this.#until - now())));
+      if (this.#until > 0 && this.#renewAt === due) this.#lastError ??= new Error(`no reply from the proxy at ${proxy.name}`);
     }
   }
 
@@ -156,18 +170,19 @@ class Term {
    */
   async #extend(index, isQuick) {
     const [proxies, sent] = [this.#proxies, now()];
-    const left = () => Math.max(0, Math.floor(this.#until - now()));
+    const longest = isQuick ? QUICK_RENEWAL : LONGEST_RENEWAL;
+    const left = () => Math.max(0, Math.floor(Math.min(this.#until - now(), longest)));
     const lane = isQuick ? proxies.at(index).keeping : proxies.at(index).retrying;
     const line = lane.lineFor({ keys: this.#request.keys, holder: this.#token });
     const limit = TIMEOUT + (isQuick ? 0 : left());
     const words = this.#request.command('EXTEND', this.#token, this.#request.ttl);
-    const reclaiming = () => [...words, 'WITHIN', isQuick ? Math.min(left(), QUICK_RENEWAL) : left()];
+    const reclaiming = () => [...words, 'WITHIN', left()];
     try {
       const validity = await proxies.send(index, line, limit, reclaiming);
       if (!this.#isHeld()) return;
       this.broken = validity === null;
       if (this.broken) return this.#lose('it has expired on the primaries, or was broken');
-      [this.#until, this.#lastError] = [Math.max(this.#until, sent + Number(validity)), undefined];
+      this.#prolong(sent, sent + Number(validity));
     } catch (error) {
       this.#lastError = proxies.explain(causeOf(error));
       await sleep(RETRY_DELAY);

@@ -9,7 +9,7 @@ export class LockLostError extends Error {}
 export type ClientOptions = RedisOptions & Pick<LockOptions, 'reentrant'>;
 
 export interface LockOptions {
-  /** Milliseconds for which the lock outlives a crashed holder. The default is 30,000. */
+  /** Milliseconds for which the lock outlives a crashed holder, up to 31 days. The default is 30,000. */
   ttl?: number;
   /** Milliseconds to wait for the lock. A silent proxy adds up to 2 s. 0 is one try, without a deadline. The default is no limit. */
   wait?: number;

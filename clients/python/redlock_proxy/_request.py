@@ -54,6 +54,7 @@ class Request:
 class Grant:
     owner: str
     token: str
+    sent: float
     until: float
     fence: int | None
 
@@ -216,7 +217,9 @@ class Acquisition:
             if not isinstance(error, ResponseError):
                 self._disown(owner)
             raise
-        return Grant(owner, reply[0], sent + reply[1] / 1000, reply[2] if len(reply) > 2 else None) if reply else None
+        if not reply:
+            return None
+        return Grant(owner, reply[0], sent, sent + reply[1] / 1000, reply[2] if len(reply) > 2 else None)
 
     def _disown(self, owner: str) -> None:
         if owner == self._owner and not self._is_shared:

@@ -16,6 +16,8 @@ from ._threads import DONE, Outcome
 
 QUICK_RENEWAL = 0.5
 """Seconds for which a renewal may delay the others."""
+LONGEST_RENEWAL = 60.0
+"""Seconds that one request for a renewal may take. With a longer ttl, retries keep the pace of this one."""
 CLOCK_INTERVAL = 1.0
 """Timers stop while the machine is suspended, so a wait for the loss reads the clock this often."""
 
@@ -41,6 +43,7 @@ class Term:
         self._acquisition = Acquisition(proxies, request)
         self._token = ""
         self._until = 0.0
+        self._renew_at = 0.0
         self._why = "its validity has run out"
         self._last_error: redis.RedisError | None = None
         self._is_released = False
@@ -165,11 +168,17 @@ class Term:
 
     async def _run(self) -> None:
         grant = await self._acquisition.run()
-        self.owner, self._token, self._until, self.fence = grant.owner, grant.token, grant.until, grant.fence
+        self.owner, self._token, self.fence = grant.owner, grant.token, grant.fence
+        self._prolong(grant.sent, grant.until)
         self._granted.set(None)
         while self.held:
-            await asyncio.sleep(self._until - self._request.ttl * 2 / 3 - now())
+            await asyncio.sleep(self._renew_at - now())
             await self._renew()
+
+    def _prolong(self, sent: float, until: float) -> None:
+        self._until, self._last_error = max(self._until, until), None
+        # A young set cuts a renewal, and may keep the lock for only that long, whatever an earlier reply has promised.
+        self._renew_at = sent + (until - sent) / 3
 
     def _finish(self, running: asyncio.Task[None]) -> None:
         self._proxies.terms.remove(running)
@@ -192,7 +201,7 @@ class Term:
                 is_quick = index == first or proxies[index].retrying in attempts.values()
                 lane = proxies[index].keeping if is_quick else proxies[index].retrying
                 attempts[asyncio.create_task(self._extend(index, lane, is_quick))] = lane
-                patience = min(self._request.ttl / 10, self._until - now())
+                patience = min(self._request.ttl / 10, LONGEST_RENEWAL / 10, self._until - now())
                 done, _ = await asyncio.wait(attempts, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
                 if not self.held or any(attempt.result() for attempt in done):
                     return
@@ -209,9 +218,9 @@ class Term:
 
         def within() -> Words:
             left = max(0, self._until - now())
-            return (*command, "WITHIN", int(1000 * (min(left, QUICK_RENEWAL) if is_quick else left)))
+            return (*command, "WITHIN", int(1000 * min(left, QUICK_RENEWAL if is_quick else LONGEST_RENEWAL)))
 
-        limit = TIMEOUT + (0 if is_quick else self._until - sent)
+        limit = TIMEOUT + (0 if is_quick else min(self._until - sent, LONGEST_RENEWAL))
         try:
             send = lane.sender(Claim(self._request.keys, self._token))
             validity = await self._proxies.send(index, send, limit, within)
@@ -220,7 +229,7 @@ class Term:
             await asyncio.sleep(RETRY_DELAY)
             return False
         if self.held and validity:
-            self._until, self._last_error = max(self._until, sent + validity / 1000), None
+            self._prolong(sent, sent + validity / 1000)
         elif self.held:
             self.broken = True
             self._until, self._why = 0, "it has expired on the primaries, or was broken"

@@ -39,7 +39,7 @@ impl Lock {
         }
     }
 
-    /// Sets the time for which the lock outlives a crashed holder: from 1 s to the proxy's `max_ttl_ms`.
+    /// Sets the time for which the lock outlives a crashed holder: from 1 s to 31 days.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl, ..self }
     }

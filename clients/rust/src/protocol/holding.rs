@@ -10,6 +10,9 @@
 //! A validity counts from when its request was sent, and every other moment derives from those two, so the rules
 //! cannot disagree. The job starts only while no renewal is due; a grant that follows a long wait is renewed first.
 //!
+//! A young set cuts a renewal, and may keep the lock for only that long, whatever an earlier reply has promised. So the
+//! latest reply decides when the next renewal is due.
+//!
 //! Renewals are hedged instead of timed out. Until one succeeds, each proxy gets another request per retry delay, and
 //! the earlier requests stay in flight, since a late success is as good as an early one. That covers failures of a
 //! proxy and of the path to it. Slow primaries are the proxy's concern, so a proxy that has confirmed the receipt of a
@@ -26,6 +29,8 @@ pub const MIN_TTL: Duration = Duration::from_secs(1);
 pub const MARGIN: Duration = Duration::from_millis(200);
 
 const RENEWALS_PER_TTL: u32 = 3;
+/// A longer ttl is retried at the pace of this one, so that a lock of days does not wait for hours after one failure.
+const SLOWEST_PACE: Duration = Duration::from_mins(1);
 /// The minimum rate of retries. They do not back off, because a long pause could miss the only chance.
 const RETRIES_PER_TTL: u32 = 24;
 /// The rate of the last retries before the deadline.
@@ -45,6 +50,11 @@ impl JobTimes {
     /// Returns how long before the end of the validity the job is killed, since killing takes time on a busy machine.
     pub fn margin(self) -> Duration {
         MARGIN.min(self.ttl / 10)
+    }
+
+    /// Returns the time to which the delays and timeouts of retries are proportional.
+    pub(super) fn pace(self) -> Duration {
+        self.ttl.min(SLOWEST_PACE)
     }
 }
 
@@ -112,6 +122,8 @@ pub struct Holding {
     stage: Stage,
     /// When the last successful request was sent.
     confirmed_at: Moment,
+    /// The validity in its reply.
+    latest_validity: Duration,
     /// The end of the validity.
     until: Moment,
     /// When a reply showed that the lock is gone.
@@ -132,6 +144,7 @@ impl Holding {
             times,
             stage: Stage::Granted { give_up_at: now.after(validity) },
             confirmed_at: sent_at,
+            latest_validity: validity,
             until: sent_at,
             lost_at: None,
             send_at: now,
@@ -166,11 +179,12 @@ impl Holding {
     /// A termination that has begun continues.
     pub fn handle_renewed(&mut self, proxy: usize, sent_at: Moment, validity: Duration) {
         self.confirmed_at = sent_at;
+        self.latest_validity = validity;
         self.until = self.until.max(sent_at.after(validity));
         self.proxies.settle(proxy);
         self.busy_until.fill(sent_at);
         // A validity that is too short for the grace period must not cause a busy loop.
-        self.send_at = self.renewal_due().max(sent_at.after(self.times.ttl / LAST_RETRIES_PER_TTL));
+        self.send_at = self.renewal_due().max(sent_at.after(self.times.pace() / LAST_RETRIES_PER_TTL));
         self.warn_at = Some(halfway(self.send_at, self.deadline()));
     }
 
@@ -178,7 +192,7 @@ impl Holding {
     /// connection can still fail silently.
     pub fn handle_receipt(&mut self, proxy: usize, now: Moment) {
         let end = Some(self.renewal_deadline()).filter(|deadline| now < *deadline).unwrap_or(self.until);
-        self.busy_until[proxy] = halfway(now, end).max(now.after(2 * self.times.ttl / RETRIES_PER_TTL));
+        self.busy_until[proxy] = halfway(now, end).max(now.after(2 * self.times.pace() / RETRIES_PER_TTL));
     }
 
     /// Records that a renewal got an error from `proxy`, or lost its connection.
@@ -275,10 +289,10 @@ impl Holding {
         self.proxies.advance();
         let ttl = match self.stage {
             // An extension cannot be taken back, so it reaches only slightly beyond the hold. The fraction covers the
-            // usual drift allowance, so that one extension is enough.
+            // usual drift allowance, so that one extension is enough for the last minute.
             Stage::Hold { end } => {
                 let left = end.since(now);
-                self.times.ttl.min(left.saturating_add(MIN_TTL + left / 50))
+                self.times.ttl.min(left.saturating_add(MIN_TTL + left.min(SLOWEST_PACE) / 50))
             }
             _ => self.times.ttl,
         };
@@ -287,8 +301,8 @@ impl Holding {
 
     /// Returns the jittered delay before a retry. It shrinks as the deadline approaches.
     fn retry_delay(&self, now: Moment, random: u64) -> Duration {
-        let shortest = self.times.ttl / LAST_RETRIES_PER_TTL;
-        let longest = self.times.ttl / RETRIES_PER_TTL;
+        let shortest = self.times.pace() / LAST_RETRIES_PER_TTL;
+        let longest = self.times.pace() / RETRIES_PER_TTL;
         let left = self.renewal_deadline().since(now);
         let bound = if left.is_zero() { longest } else { (left / 2).clamp(shortest, longest) };
         between(bound / 2, bound, random)
@@ -300,7 +314,8 @@ impl Holding {
 
     /// Returns when the next renewal is due. Whatever the grace period, half of the time is left for retries.
     fn renewal_due(&self) -> Moment {
-        self.confirmed_at.after(self.times.ttl / RENEWALS_PER_TTL).min(halfway(self.confirmed_at, self.deadline()))
+        let interval = (self.times.ttl / RENEWALS_PER_TTL).min(self.latest_validity / 2);
+        self.confirmed_at.after(interval).min(halfway(self.confirmed_at, self.deadline()))
     }
 
     /// Returns the moment by which a renewal must be confirmed.

@@ -18,6 +18,9 @@ use super::time::{Moment, random};
 use super::transport::{Call, RequestError, Transport};
 use crate::Lock;
 
+/// The longest `WITHIN`. It ends before the request's timeout, so that the proxy can still report why it has failed.
+const LONGEST_WITHIN: Duration = Duration::from_secs(50);
+
 /// A lock that is held. It is renewed only while its owner alternates [`poll`](Self::poll) and [`wait`](Self::wait).
 pub struct HeldLock<T> {
     pub holding: Holding,
@@ -171,13 +174,15 @@ impl<T: Transport> HeldLock<T> {
         let lock = self.lock.clone();
         let token = self.grant.token.clone();
         let until = self.holding.until();
+        // After one ttl, the reply would be useless. With a long ttl, the hedges at a silent proxy must not pile up.
+        let timeout = self.holding.times().pace();
 
         renewal.in_flight.push(Box::pin(async move {
-            // After one ttl, the reply would be useless.
             let extend =
-                |within| Call::new(proxy, Command::Extend { lock: &lock, token: &token, ttl, within }, lock.ttl);
+                |within| Call::new(proxy, Command::Extend { lock: &lock, token: &token, ttl, within }, timeout);
             let sent_at = Moment::now();
-            let call = Call { awaits_late_votes, receipt: receipt.as_deref(), ..extend(Some(until)) };
+            let within = until.min(sent_at.after(LONGEST_WITHIN));
+            let call = Call { awaits_late_votes, receipt: receipt.as_deref(), ..extend(Some(within)) };
             let mut reply = transport.send(call).await;
 
             // A reclaim counts only within the previous validity.

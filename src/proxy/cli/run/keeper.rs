@@ -14,9 +14,9 @@
 //! Times count from when the last successful request was sent. After a long wait, `run` renews the lock before it
 //! starts the job.
 //!
-//! - The renewal comes after a third of the ttl, or halfway to SIGTERM if that is sooner.
-//! - Retries go to each proxy at least 24 times per ttl. A late reply to any of them counts. A proxy that confirms
-//!   receipt, and is waiting for its primaries, gets half of the remaining time.
+//! - The renewal comes after a third of the ttl, or halfway to SIGTERM or through a cut validity if that is sooner.
+//! - Retries go to each proxy at least 24 times per ttl, and per minute. A late reply to any of them counts. A proxy that
+//!   confirms receipt, and is waiting for its primaries, gets half of the remaining time, at most a minute.
 //! - SIGTERM comes `--grace` before SIGKILL.
 //! - SIGKILL comes 200 ms before the validity ends, or a tenth of the ttl if that is less.
 //!

@@ -4,6 +4,8 @@ use super::*;
 
 const TTL: Duration = Duration::from_secs(30);
 const TIMES: JobTimes = JobTimes { ttl: TTL, grace: Duration::from_secs(10), limit: None };
+const MONTH: Duration = Duration::from_hours(31 * 24);
+const DAY_MS: u64 = 86_400_000;
 const TERMINATE: JobStep = JobStep::Terminate(StopCause::Lock);
 
 fn at(ms: u64) -> Moment {
@@ -19,6 +21,12 @@ fn running(times: JobTimes) -> Holding {
     let mut holding = granted(times, 0);
     assert_eq!(holding.poll(at(0), 0), HoldingStep::Job(JobStep::Ready));
     assert!(holding.start_job(at(0)));
+    holding
+}
+
+fn running_for_a_month() -> Holding {
+    let mut holding = running(JobTimes { ttl: MONTH, ..TIMES });
+    holding.handle_renewed(0, at(0), MONTH);
     holding
 }
 
@@ -117,4 +125,28 @@ fn silence_is_reported_halfway_to_the_deadline() {
     let mut holding = running(TIMES);
     let warnings = (0..19_800).filter(|ms| steps(&mut holding, *ms).contains(&HoldingStep::Warn));
     assert_eq!(warnings.collect::<Vec<_>>(), [14_850]);
+}
+
+#[test]
+fn a_cut_renewal_is_repeated_within_its_own_validity() {
+    let mut holding = running_for_a_month();
+    holding.handle_renewed(0, at(11 * DAY_MS), Duration::from_mins(1));
+    assert_eq!(holding.poll(at(11 * DAY_MS), 0), HoldingStep::Sleep(at(11 * DAY_MS + 30_000)));
+    assert_eq!(steps(&mut holding, 11 * DAY_MS + 30_000), [HoldingStep::Renew { proxy: 0, ttl: MONTH }]);
+    assert_eq!(holding.until(), at(31 * DAY_MS));
+}
+
+#[test]
+fn a_long_ttl_is_retried_within_seconds() {
+    let mut holding = running_for_a_month();
+    assert_eq!(steps(&mut holding, 11 * DAY_MS), [HoldingStep::Renew { proxy: 0, ttl: MONTH }]);
+    assert_eq!(steps(&mut holding, 11 * DAY_MS + 1_250), [HoldingStep::Renew { proxy: 1, ttl: MONTH }]);
+}
+
+#[test]
+fn a_long_hold_is_extended_only_seconds_beyond_its_end() {
+    let mut holding = running_for_a_month();
+    holding.end_job(at(0), at(12 * DAY_MS));
+    let ttl = Duration::from_millis(DAY_MS + 2_200);
+    assert_eq!(steps(&mut holding, 11 * DAY_MS), [HoldingStep::Renew { proxy: 0, ttl }]);
 }

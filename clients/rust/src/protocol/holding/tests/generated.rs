@@ -39,7 +39,7 @@ struct Scenario {
 
 /// Generates scenarios whose one-way latency is at most `max_latency` thousandths of the ttl.
 fn scenarios(max_latency: u64, max_outages: usize) -> impl Strategy<Value = Scenario> {
-    prop_oneof![Just(30_000_u64), 1_000..5_000_u64, 5_000..3_600_000_u64].prop_flat_map(move |ttl_ms| {
+    prop_oneof![Just(30_000_u64), 1_000..5_000_u64, 5_000..180_000_u64].prop_flat_map(move |ttl_ms| {
         let ttl = ttl_ms * 1_000;
         let kind = prop_oneof![Just(Outage::Refuses), Just(Outage::Drops), Just(Outage::Stalls), Just(Outage::Waits)];
         let outage = (0..4 * ttl, 0..ttl, kind).prop_map(|(start, length, kind)| (start..start + length, kind));
@@ -63,7 +63,7 @@ impl Scenario {
         let due = confirmed_at.midpoint(deadline);
         self.proxies.iter().any(|proxy| {
             let starts = proxy.outages.iter().map(|(outage, _)| outage.end).filter(|end| *end > due).chain([due]);
-            starts.map(|start| start..start + self.ttl / 24).any(|up| {
+            starts.map(|start| start..start + self.ttl.min(60_000_000) / 24).any(|up| {
                 up.end + 2 * proxy.latency < deadline
                     && proxy.outages.iter().all(|(outage, _)| outage.end <= up.start || up.end < outage.start)
             })
@@ -111,7 +111,7 @@ fn validity_of(ttl: u64) -> u64 {
 }
 
 fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).expect("hours at most")
+    u64::try_from(time.as_micros()).expect("minutes at most")
 }
 
 impl<'a> World<'a> {

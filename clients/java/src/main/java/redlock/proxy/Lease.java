@@ -1,6 +1,7 @@
 package redlock.proxy;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.SECONDS;
 
 import io.netty.util.Timeout;
 import java.lang.System.Logger.Level;
@@ -26,6 +27,10 @@ final class Lease {
   private static final int RETRIES_PER_TTL = 24;
   /** For how long a renewal may delay the others in its lane. */
   private static final long QUICK_RENEWAL_NANOS = MILLISECONDS.toNanos(500);
+  /** A longer ttl is retried at the pace of this one, which also limits each request's time. */
+  private static final long SLOWEST_PACE_NANOS = SECONDS.toNanos(60);
+  /** Beside the drift, a validity lacks the time of a slow reply, and 2 s of a long ttl. */
+  private static final long SHORTFALL_NANOS = SECONDS.toNanos(3);
 
   private enum End {
     RELEASED("was released"),
@@ -152,7 +157,8 @@ final class Lease {
 
   /** Returns whether the lock lasts until about its limit without a further renewal. */
   synchronized boolean coversLimit() {
-    return LockRequest.ttlCovering(Time.until(validUntil)) >= Time.until(limitAt);
+    long validityNanos = Time.until(validUntil);
+    return validityNanos + validityNanos / 50 + SHORTFALL_NANOS >= Time.until(limitAt);
   }
 
   /** Like {@link #limitTo}, with extensions that cover as much of that time as the proxy allows. */
@@ -204,7 +210,7 @@ final class Lease {
       schedule();
       return Optional.empty();
     }
-    sendAt = Time.now() + Math.min(request.ttlNanos / HEDGES_PER_TTL, remainingNanos() / 2);
+    sendAt = Time.now() + Math.min(paceNanos() / HEDGES_PER_TTL, remainingNanos() / 2);
     schedule();
 
     boolean isFirst = round.attempts++ == 0;
@@ -222,7 +228,7 @@ final class Lease {
 
   private void send(Attempt attempt) {
     boolean isQuick = attempt.lane == Lane.KEEPING;
-    long longestNanos = isQuick ? QUICK_RENEWAL_NANOS : request.ttlNanos;
+    long longestNanos = isQuick ? QUICK_RENEWAL_NANOS : paceNanos();
     Supplier<Command> command =
         () ->
             Command.extend(
@@ -279,16 +285,23 @@ final class Lease {
 
     // Retries do not back off, because a long pause could miss the only chance.
     boolean isImmediate = isCorrected || round.attempts <= proxies.count();
-    long pauseNanos = Math.min(request.ttlNanos / RETRIES_PER_TTL, remainingNanos() / 2);
+    long pauseNanos = Math.min(paceNanos() / RETRIES_PER_TTL, remainingNanos() / 2);
     sendAt = Math.min(sendAt, Time.now() + (isImmediate ? 0 : Time.jitter(pauseNanos)));
     schedule();
   }
 
   private synchronized void prolong(long sentAt, long until) {
     validUntil = Math.max(validUntil, until);
-    long intervalNanos = Math.min(request.ttlNanos, validUntil - sentAt) / RENEWALS_PER_TTL;
+
+    // A young set cuts a renewal, and may keep the lock for only that long, whatever an earlier
+    // reply has promised.
+    long intervalNanos = Math.min(request.ttlNanos, until - sentAt) / RENEWALS_PER_TTL;
     sendAt = sentAt + intervalNanos;
     schedule();
+  }
+
+  private long paceNanos() {
+    return Math.min(request.ttlNanos, SLOWEST_PACE_NANOS);
   }
 
   private synchronized void schedule() {

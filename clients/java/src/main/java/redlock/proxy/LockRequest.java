@@ -21,6 +21,7 @@ public final class LockRequest {
   /** With less, a garbage collection could cost the lock. */
   static final long MIN_TTL_NANOS = SECONDS.toNanos(1);
 
+  private static final long MINUTE_NANOS = SECONDS.toNanos(60);
   private static final List<String> SHARED = List.of("SHARED");
 
   final List<String> keys;
@@ -54,7 +55,7 @@ public final class LockRequest {
         List.copyOf(keys), List.of(), DEFAULT_TTL.toNanos(), Time.FOREVER, Time.FOREVER);
   }
 
-  /** Sets how long the lock outlives a crashed holder: from 1 s to {@code max_ttl_ms}. */
+  /** Sets how long the lock outlives a crashed holder: from 1 s to 31 days. */
   public LockRequest ttl(Duration ttl) {
     if (Time.nanos(ttl) < MIN_TTL_NANOS) {
       throw new IllegalArgumentException("the ttl is " + ttl + ", and must be at least 1 s");
@@ -126,9 +127,12 @@ public final class LockRequest {
     return Math.min(ttlNanos, ttlCovering(limitNanos));
   }
 
-  /** Returns a ttl whose validity lasts for {@code nanos}, despite drift and a slow reply. */
+  /**
+   * Returns a ttl whose validity lasts for {@code nanos}, despite drift and a slow reply. Beyond a
+   * minute that takes further renewals, since a crash must not leave a daily lock for over a day.
+   */
   static long ttlCovering(long nanos) {
-    return nanos + nanos / 50 + MIN_TTL_NANOS;
+    return nanos + Math.min(nanos, MINUTE_NANOS) / 50 + MIN_TTL_NANOS;
   }
 
   private LockRequest withMode(List<String> next) {
