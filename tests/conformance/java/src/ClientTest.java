@@ -373,7 +373,7 @@ final class ClientTest {
   void delayedCloseOutlastsTheProcessAndMayExceedTheMaximumTtl() throws Exception {
     try (var relay = Rig.Faulty.start("hold", "nothing");
         var client = RedlockClient.create(relay.url())) {
-      client.acquire(LockRequest.of("left").ttl(Rig.SHORT_TTL)).closeAfter(Duration.ofHours(1));
+      client.acquire(LockRequest.of("left").ttl(Rig.SHORT_TTL)).closeAfter(Duration.ofDays(32));
     }
     Rig.assertHeld(locks, "left", Rig.BEYOND_TTL);
   }

@@ -19,8 +19,8 @@ import redlock.proxy.shedlock.RedlockProvider;
 
 /** What the providers for ShedLock leave on the primaries, in case their host is cut off. */
 abstract class ShedLockTest {
-  private static final Duration MAX_TTL = Duration.ofMinutes(1);
-  private static final Duration TOO_LONG = Duration.ofHours(2);
+  private static final Duration AT_MOST = Duration.ofMinutes(10);
+  private static final Duration TOO_LONG = Duration.ofDays(32);
 
   private final String name = UUID.randomUUID().toString();
   private final RedlockClient locks = RedlockClient.create(Rig.PROXY);
@@ -33,9 +33,9 @@ abstract class ShedLockTest {
 
   @Test
   void theLockLastsForTheMaximumWithoutRenewals() {
-    SimpleLock lock = provider.lock(task(MAX_TTL, Duration.ZERO)).orElseThrow();
-    assertOutlastsTheDefaultTtl();
-    assertTrue(RedlockProvider.renewing(locks).lock(task(MAX_TTL, Duration.ZERO)).isEmpty());
+    SimpleLock lock = provider.lock(task(AT_MOST, Duration.ZERO)).orElseThrow();
+    assertLastsForTheMaximum();
+    assertTrue(RedlockProvider.renewing(locks).lock(task(AT_MOST, Duration.ZERO)).isEmpty());
     lock.unlock();
   }
 
@@ -43,36 +43,52 @@ abstract class ShedLockTest {
   void renewingRespectsTasksThatHaveOnlyTheirLongLock() throws Exception {
     RedlockProvider renewing = RedlockProvider.renewing(locks);
     Term running = locks.acquire(LockRequest.of("shedlock:" + name + "#running"));
-    assertTrue(renewing.lock(task(MAX_TTL, Duration.ZERO)).isEmpty());
+    assertTrue(renewing.lock(task(AT_MOST, Duration.ZERO)).isEmpty());
 
     running.close();
-    renewing.lock(task(MAX_TTL, Duration.ZERO)).orElseThrow().unlock();
+    renewing.lock(task(AT_MOST, Duration.ZERO)).orElseThrow().unlock();
   }
 
   @Test
   void anExtensionLastsWithoutRenewalsOrFails() {
     SimpleLock brief = provider.lock(task(Duration.ofSeconds(20), Duration.ZERO)).orElseThrow();
-    SimpleLock extended = brief.extend(MAX_TTL, Duration.ZERO).orElseThrow();
-    assertOutlastsTheDefaultTtl();
+    SimpleLock extended = brief.extend(AT_MOST, Duration.ZERO).orElseThrow();
+    assertLastsForTheMaximum();
 
     var error = assertThrows(LockException.class, () -> extended.extend(TOO_LONG, Duration.ZERO));
-    assertTrue(error.getMessage().contains("max_ttl_ms"), error.getMessage());
+    assertTrue(error.getMessage().contains("max_long_ttl_ms"), error.getMessage());
     extended.unlock();
   }
 
   @Test
   void theMaximumEndsWithTheTaskEvenBeforeTheMinimum() {
-    provider.lock(task(MAX_TTL, LockRequest.DEFAULT_TTL)).orElseThrow().unlock();
+    provider.lock(task(AT_MOST, LockRequest.DEFAULT_TTL)).orElseThrow().unlock();
     assertEquals("free", inspectRunning("state"));
-    assertTrue(provider.lock(task(MAX_TTL, Duration.ZERO)).isEmpty());
+    assertTrue(provider.lock(task(AT_MOST, Duration.ZERO)).isEmpty());
   }
 
   @Test
   void onlyRenewingAllowsMoreThanTheMaximumTtl() {
-    var error = assertThrows(LockException.class, () -> provider.lock(task(TOO_LONG, MAX_TTL)));
-    assertTrue(error.getMessage().matches(".*max_ttl_ms.*renewing.*"), error.getMessage());
+    var error = assertThrows(LockException.class, () -> provider.lock(task(TOO_LONG, AT_MOST)));
+    assertTrue(error.getMessage().matches(".*MAXTTL.*renewing.*"), error.getMessage());
 
     RedlockProvider.renewing(locks).lock(task(TOO_LONG, Duration.ZERO)).orElseThrow().unlock();
+  }
+
+  @Test
+  void anExtensionJustAboveOneMinuteSucceeds() {
+    SimpleLock brief = provider.lock(task(Duration.ofSeconds(20), Duration.ZERO)).orElseThrow();
+    brief.extend(Duration.ofSeconds(61), Duration.ZERO).orElseThrow().unlock();
+  }
+
+  @Test
+  void theMinimumOfOneDayOutlastsTheClientByOnlySeconds() {
+    Duration day = Duration.ofDays(1);
+    try (var client = RedlockClient.create(Rig.PROXY)) {
+      RedlockProvider.renewing(client).lock(task(day, day)).orElseThrow().unlock();
+    }
+    Duration left = Duration.ofMillis((Long) inspect("shedlock:" + name, "ttl"));
+    assertTrue(left.minus(day).abs().compareTo(Duration.ofMinutes(2)) < 0, "the ttl is " + left);
   }
 
   @Test
@@ -93,15 +109,18 @@ abstract class ShedLockTest {
     return new LockConfiguration(Instant.now(), name, atMost, atLeast);
   }
 
-  private void assertOutlastsTheDefaultTtl() {
+  private void assertLastsForTheMaximum() {
     long ttlMillis = (Long) inspectRunning("ttl");
-    assertTrue(ttlMillis > LockRequest.DEFAULT_TTL.toMillis(), "the ttl is " + ttlMillis);
+    assertTrue(ttlMillis > AT_MOST.toMillis() / 2, "the ttl is " + ttlMillis);
   }
 
   private Object inspectRunning(String field) {
+    return inspect("shedlock:" + name + "#running", field);
+  }
+
+  private static Object inspect(String key, String field) {
     RedisClient lettuce = RedisClient.create(Rig.PROXY);
     try {
-      String key = "shedlock:" + name + "#running";
       List<Object> fields = Raw.RINSPECT.call(lettuce.connect().sync(), key);
       return fields.get(fields.indexOf(field) + 1);
     } finally {

@@ -57,7 +57,7 @@ final class SpringTest {
   private static final Tasks tasks = context.getBean(Tasks.class);
 
   /** The scheduler comes first, so that Spring by itself would destroy it last. */
-  @EnableSchedulerLock(defaultLockAtMostFor = "50s")
+  @EnableSchedulerLock(defaultLockAtMostFor = "10m")
   static class Application {
     @Bean
     ThreadPoolTaskScheduler scheduler() {

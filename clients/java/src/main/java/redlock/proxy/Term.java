@@ -103,14 +103,14 @@ public final class Term implements AutoCloseable {
     Time.awaitUninterruptibly(lease.holdFor(Time.nanos(time)), Proxies.TIMEOUT_NANOS);
     check();
     if (!lease.coversLimit()) {
-      throw new RedlockException(
-          "cannot extend the lock for " + time + ": it exceeds max_ttl_ms, or no proxy answers");
+      String causes = "it exceeds max_long_ttl_ms, the set is too young, or no proxy answers";
+      throw new RedlockException("cannot extend the lock for " + time + ": " + causes);
     }
   }
 
   /**
    * Like {@link #close}, but the lock stays held for {@code delay}. That holds even if this process
-   * exits, for up to the proxy's {@code max_ttl_ms}.
+   * exits, for up to 31 days, or as long as a young set allows.
    */
   public void closeAfter(Duration delay) {
     long nanos = Time.nanos(delay);

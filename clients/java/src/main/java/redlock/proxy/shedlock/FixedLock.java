@@ -23,8 +23,8 @@ import redlock.proxy.Term;
 final class FixedLock extends TaskLock {
   private static final Duration MIN_TTL = Duration.ofSeconds(1);
   private static final String REMEDIES =
-      "Raise the proxies' max_ttl_ms to lockAtMostFor, lower lockAtMostFor, or use"
-          + " RedlockProvider.renewing, which interrupts a task that is about to lose its lock";
+      "Lower lockAtMostFor, or use RedlockProvider.renewing, which interrupts a task that is about"
+          + " to lose its lock";
 
   /** It has the key of a {@link RenewedLock}, so that the two kinds exclude each other. */
   private final Term atLeast;
@@ -49,8 +49,10 @@ final class FixedLock extends TaskLock {
       atLeast = acquire(client, key, shortTtl, configuration);
       atMost = atLeast.flatMap(held -> acquire(client, key + RUNNING, longTtl, configuration));
     } catch (LockException e) {
-      boolean isTooLong = e.getMessage().contains("[MAXTTL ");
-      throw isTooLong ? new LockException(e.getMessage() + ". " + REMEDIES, e.getCause()) : e;
+      // A young set may have lost this very lock, so a shorter ttl could start the task twice.
+      String message = e.getMessage();
+      boolean isTooLong = message.contains("[MAXTTL ") || message.contains("NOQUORUM young set");
+      throw isTooLong ? new LockException(message + ". " + REMEDIES, e.getCause()) : e;
     } finally {
       if (atMost.isEmpty()) {
         atLeast.ifPresent(term -> closeAfter(term, Duration.ZERO));

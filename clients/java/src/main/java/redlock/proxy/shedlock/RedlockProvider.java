@@ -11,8 +11,8 @@ import redlock.proxy.RedlockClient;
 
 /**
  * A lock provider for ShedLock 6 and 7. Like ShedLock's Redis provider, it holds a task's lock for
- * {@code lockAtMostFor} even if the host is cut off, so the proxy's {@code max_ttl_ms} must allow
- * that time. {@link #renewing} is the alternative.
+ * {@code lockAtMostFor} even if the host is cut off or crashes. That may be up to 31 days. {@link
+ * #renewing} is the alternative.
  */
 public final class RedlockProvider implements ExtensibleLockProvider {
   private static final String DEFAULT_PREFIX = "shedlock";
@@ -39,9 +39,9 @@ public final class RedlockProvider implements ExtensibleLockProvider {
   }
 
   /**
-   * Creates a provider that renews a ttl of 30 s, so that {@code lockAtMostFor} may exceed {@code
-   * max_ttl_ms}. If the renewals fail, it interrupts the task before the lock's validity ends. A
-   * task that ignores that may run on two hosts.
+   * Creates a provider that renews a ttl of 30 s, so that neither a crashed host nor a young set
+   * delays a task for {@code lockAtMostFor}. If the renewals fail, it interrupts the task before
+   * the lock's validity ends. A task that ignores that may run on two hosts.
    */
   public static RedlockProvider renewing(RedlockClient client) {
     return renewing(client, DEFAULT_PREFIX, LockRequest.DEFAULT_TTL);
