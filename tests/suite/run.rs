@@ -6,6 +6,7 @@ mod documented;
 mod example;
 mod faults;
 mod keeping;
+mod long_ttls;
 mod nesting;
 mod programs;
 mod rollout;

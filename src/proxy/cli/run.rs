@@ -18,6 +18,7 @@ mod embedded;
 mod job;
 mod keeper;
 mod liveness;
+mod long_ttl;
 mod nesting;
 mod options;
 mod processes;

@@ -209,7 +209,7 @@ async fn errors_name_the_problem() {
     for (proxy, words, status, text) in [
         (address.as_str(), &["--ttl", "30", "x", "true"][..], 64, "write 500ms, 30s, 10m"),
         (&address, &["--grace", "20s", "x", "true"], 64, "--grace 20s leaves no time"),
-        (&address, &["--ttl", "1h", "x", "true"], 64, "4 to 60000 milliseconds"),
+        (&address, &["--ttl", "32d", "x", "true"], 64, "4 to 2678400000 milliseconds"),
         (&address, &["x"], 64, "COMMAND"),
         ("127.0.0.1:1", &["x", "true"], 69, "cannot ask for the lock: 127.0.0.1:1: "),
         ("http://x", &["x", "true"], 64, "redis://"),

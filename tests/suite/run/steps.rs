@@ -14,26 +14,26 @@ use crate::common::texts::printed;
 use crate::common::{LONGEST_TTL, PROXY, granted, patient, scripted, start};
 
 /// Builds a `redlock-proxy` command with the arguments `words` that uses `proxy`.
-fn command(proxy: &str, words: &[&str]) -> Command {
+pub(super) fn command(proxy: &str, words: &[&str]) -> Command {
     let mut command = Command::new(PROXY);
     command.args(words).env_clear().env("REDLOCK_PROXY_URL", proxy).kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
-async fn ran(proxy: &str, words: &[&str]) -> Ended {
+pub(super) async fn ran(proxy: &str, words: &[&str]) -> Ended {
     ended(command(proxy, words)).await
 }
 
 /// Asserts that a command succeeded without a message, and returns its output without the final newline.
 #[track_caller]
-fn quietly(ended: &Ended) -> String {
+pub(super) fn quietly(ended: &Ended) -> String {
     assert_eq!((ended.status, ended.errors.as_str()), (Some(0), ""), "{ended:?}");
     ended.output.trim_end().to_owned()
 }
 
 #[track_caller]
-fn fails(ended: &Ended, status: i32, message: &str) {
+pub(super) fn fails(ended: &Ended, status: i32, message: &str) {
     assert!(ended.status == Some(status) && ended.output.is_empty() && ended.errors.contains(message), "{ended:?}");
 }
 
@@ -118,8 +118,8 @@ async fn mistakes_get_the_exit_statuses_of_run() {
     for (words, status, message) in [
         (&["lock", ""][..], 64, "the lock's name is empty"),
         (&["lock", "job", "--ttl", "10ms"], 64, "at least 1s"),
-        (&["lock", "job", "--ttl", "2d"], 64, "[MAXTTL 60000]"),
-        (&["extend", "job", "token", "--ttl", "2d"], 64, "[MAXTTL 60000]"),
+        (&["lock", "job", "--ttl", "32d"], 64, "[MAXTTL 2678400000]"),
+        (&["extend", "job", "token", "--ttl", "32d"], 64, "[MAXTTL 2678400000]"),
         (&["lock", "job", "--take-over"], 64, "--owner"),
         (&["lock", "job", "--take-over", "--owner", ""], 64, "--owner is empty"),
         (&["lock", "job", "--take-over", "--owner", "ci", "--shared"], 64, "--shared"),
@@ -217,7 +217,7 @@ async fn the_user_is_sent_and_a_missing_permission_is_reported() {
 #[tokio::test]
 async fn the_recipes_hold_the_lock_until_their_last_step() {
     let fleet = Fleet::start(Kind::any(), 1).await;
-    let proxy = start(patient(fleet.addresses()).set("max_ttl_ms", 3_600_000)).await;
+    let proxy = start(patient(fleet.addresses())).await;
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/recipes.md")).expect("it exists");
     let blocks = page.split("tests/suite/run/steps.rs runs it -->\n```sh\n").skip(1);
     let blocks: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).collect();

@@ -1,8 +1,9 @@
 //! Reports a held lock's renewals to `run`, and in the end releases the lock or leaves it for `--hold`.
 //!
-//! A `run` that is stopped or killed does not wait for `--hold`. The lock remains for the rest of that time, up to
-//! `max_ttl_ms`, unless it is broken. After a signal, a background process releases it on time. If that process is
-//! terminated too, as when its container stops, the lock may last up to `--ttl` longer.
+//! A `run` that is stopped or killed does not wait for `--hold`. The lock remains for the rest of that time, up to 31
+//! days, unless it is broken. After a signal, a background process releases it on time, or renews it while a young set
+//! cuts its extensions. If that process is terminated too, as when its container stops, the lock may last up to `--ttl`
+//! longer, or end early.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,13 +11,14 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use redlock_proxy_client::Error;
-use redlock_proxy_client::protocol::{Command, Event, HeldLock, JobStep, Moment, StopCause, limit_in};
+use redlock_proxy_client::protocol::{Command, Event, HeldLock, JobStep, Moment, StopCause, Value, limit_in};
 use tokio::signal::unix::Signal as Listener;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::client::{Link, now};
 use super::keeper::Report;
+use super::long_ttl::seems_cut;
 use crate::limits::{RUN_POLL_INTERVAL, RUN_STEP_TIMEOUT};
 
 /// The keeper's lock, which is valid only while all its parts are: a [nested job](super::nesting) has several. It is renewed only
@@ -138,35 +140,61 @@ impl KeptLock {
     }
 
     /// Releases the lock, but not before the end of `--hold`. `terminate` receives this process's SIGTERM.
-    pub(super) async fn release(self, terminate: Option<Listener>) {
-        let Some(held) = self.own else { return };
+    pub(super) async fn release(mut self, mut terminate: Option<Listener>) {
+        let Some(held) = self.own.take() else { return };
         let rest = held.holding.hold_left(now());
         let until = held.holding.until();
-        let time_limit = step_timeout(&held);
-        let (mut client, lock, token) = held.into_parts();
-
         if until.remaining() < rest {
-            // The lock must last for the rest without renewals, or for as long as the proxy allows.
-            let extend = |ttl| Command::Extend { lock: &lock, token: &token, ttl, within: None };
-            if let Err(Error::Invalid(error)) = client.request(extend(rest), time_limit, until).await
-                && let Some(max) = limit_in(&error, "MAXTTL").filter(|max| *max < rest)
-            {
-                let _ = client.request(extend(max), time_limit, until).await;
-            }
+            return self.leave_for(held, rest, terminate).await;
+        }
+
+        // The lock would outlast the hold and make the next run skip its job, so this process stays to release it.
+        if !rest.is_zero() && !self.linger(rest, terminate.as_mut()).await {
             return;
         }
 
-        if !rest.is_zero() {
-            // The lock would outlast the hold and make the next run skip its job, so this process stays to release it.
-            // A service manager that has sent it SIGTERM is waiting for it, though.
-            let _ = self.reports.send(Report::Released);
-            tokio::select! {
-                () = sleep(rest) => {}
-                Some(()) = async { terminate?.recv().await } => return,
+        // A lock that cannot be released expires.
+        let time_limit = step_timeout(&held);
+        let (mut client, lock, token) = held.into_parts();
+        let _ = client.request(Command::Unlock { lock: &lock, token: &token }, time_limit, until).await;
+    }
+
+    /// Makes the lock last for `rest` without further renewals, or for as long as the proxy's maximum ttl allows.
+    async fn leave_for(&self, held: HeldLock<Link>, rest: Duration, mut terminate: Option<Listener>) {
+        let mut end = now().after(rest);
+        let mut until = held.holding.until();
+        let time_limit = step_timeout(&held);
+        let (mut client, lock, token) = held.into_parts();
+
+        loop {
+            let sent_at = now();
+            let ttl = end.since(sent_at);
+            let extend = Command::Extend { lock: &lock, token: &token, ttl, within: Some(until) };
+            let validity = match client.request(extend, time_limit, until).await {
+                Ok(Value::Int(millis)) => Duration::from_millis(millis.unsigned_abs()),
+                Err(Error::Invalid(error)) if let Some(max) = limit_in(&error, "MAXTTL").filter(|max| *max < ttl) => {
+                    end = now().after(max);
+                    continue;
+                }
+                Ok(_) | Err(_) => return,
+            };
+
+            // A young set cuts the extension, so this process stays to repeat it.
+            until = until.max(sent_at.after(validity));
+            if !seems_cut(ttl, validity, now().since(sent_at)) || !self.linger(validity / 3, terminate.as_mut()).await {
+                return;
             }
         }
-        // A lock that cannot be released expires.
-        let _ = client.request(Command::Unlock { lock: &lock, token: &token }, time_limit, until).await;
+    }
+
+    /// Lets `run` exit, and waits for `time` in the background. Returns false after SIGTERM, since a service manager that
+    /// has sent that is waiting for this process.
+    async fn linger(&self, time: Duration, terminate: Option<&mut Listener>) -> bool {
+        let _ = self.reports.send(Report::Released);
+        tokio::select! {
+            () = sleep(time) => true,
+            Some(()) = async { terminate?.recv().await } => false,
+        }
     }
 
     fn report(&self, event: Event) {

@@ -1,11 +1,12 @@
 //! `redlock-proxy lock`, `extend` and `unlock`: a lock that outlives a process, as between the steps of a CI pipeline or
 //! across a reboot.
 //!
-//! Each subcommand sends one request and exits. Nothing renews the lock in between, and the token that `lock` prints is
-//! the only state.
+//! Each subcommand gets its reply and exits. Nothing renews the lock in between, and the token that `lock` prints is
+//! the only state. So `lock` and `extend` succeed only with the whole ttl.
 //!
 //! `unlock` also exits with 70 when its own retry finds the lock already released.
 
+use std::cell::Cell;
 use std::io::{
     Write as _, {self},
 };
@@ -20,6 +21,7 @@ use super::acquire::{Request, take};
 use super::client::{Failure, LockClient, now, open};
 use super::embedded::check_config;
 use super::liveness::probe;
+use super::long_ttl::{FIRST_TTL, extend_fully, seems_cut};
 use super::nesting::TOKEN_VARIABLE;
 use super::options::{RequestArgs, SourceArgs, check_ttl};
 use super::signals::{CommandSignals, Received, is_terminating};
@@ -51,7 +53,7 @@ pub struct LockArgs {
     /// The lock's name
     #[arg(value_name = "KEY")]
     key: String,
-    /// How long the lock lasts, at most the proxy's maximum ttl
+    /// How long the lock lasts, at most 31 days
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     ttl: Duration,
     #[command(flatten)]
@@ -71,7 +73,7 @@ pub struct LockArgs {
 #[derive(Debug, Args)]
 #[command(after_help = HOLDER_HELP)]
 pub struct ExtendArgs {
-    /// How long the lock lasts from now, at most the proxy's maximum ttl. A lock is never shortened
+    /// How long the lock lasts from now, at most 31 days. A lock is never shortened
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     ttl: Duration,
     /// The lock's remaining validity. `extend` tries for that long, and keeps the lock even if most primaries have lost
@@ -112,7 +114,8 @@ struct HolderArgs {
 /// requested.
 pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
     let LockArgs { key, ttl, request: options, take_over, verbose, source } = args;
-    let step = Step { name: "lock", key, source, verbose: *verbose, conflict_status: options.conflict_exit_code };
+    let conflict_status = options.conflict_exit_code;
+    let step = Step { name: "lock", key, source, verbose: *verbose, conflict_status, unprinted: Cell::default() };
     step.run(async |client| {
         check_ttl(*ttl).map_err(Failure::Invalid)?;
         if *take_over && options.owner.as_deref() == Some("") {
@@ -120,20 +123,27 @@ pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
                 "--owner is empty (is a variable unset?): --take-over needs a unique name".to_owned(),
             ));
         }
-        let times = JobTimes { ttl: *ttl, grace: Duration::ZERO, limit: None };
+        let times = JobTimes { ttl: FIRST_TTL.min(*ttl), grace: Duration::ZERO, limit: None };
         let request =
             Request { key, times, options, takes_over: *take_over, names_holder: true, is_direct: source.is_direct() };
         let held = take(client, &request, |text| print_message("lock", key, &text)).await?;
         let fence = held.fence().map_or_default(|fence| format!("{fence}\n"));
-        let mut stdout = io::stdout();
-        if let Err(error) = write!(stdout, "{}\n{fence}", held.token()).and_then(|()| stdout.flush()) {
-            // Without its token, the lock could only expire.
-            let release = Command::Unlock { lock: &request.lock(), token: held.token() };
-            let _ = client.request(release, RUN_STEP_TIMEOUT, now()).await;
-            return Err(Failure::Unavailable(format!("cannot print the token: {error}")));
+        let mut validity = held.holding.until().remaining();
+        let (session, lock, token) = held.into_parts();
+        *client = session;
+        step.unprinted.set(Some((lock.clone(), token.clone())));
+
+        if *ttl > times.ttl {
+            validity = validity_in(&extend_fully(client, &lock, &token, *ttl).await?)?.ok_or_else(|| {
+                Failure::Unavailable("the lock was granted, but was lost before it had the whole ttl".to_owned())
+            })?;
         }
-        let validity = held.holding.until().since(now()).as_millis();
-        Ok(format!("locked for {}", proxy::duration(u64::try_from(validity).unwrap_or(u64::MAX))))
+
+        let mut stdout = io::stdout();
+        let printed = write!(stdout, "{token}\n{fence}").and_then(|()| stdout.flush());
+        printed.map_err(|error| Failure::Unavailable(format!("cannot print the token: {error}")))?;
+        step.unprinted.set(None);
+        Ok(locked_for(validity))
     })
 }
 
@@ -150,34 +160,47 @@ pub(in crate::cli) fn extend(ExtendArgs { ttl, within, holder }: &ExtendArgs) ->
             None => None,
         };
         let answer = match reclaimed {
-            Some(answer) => answer,
+            Some((answer, elapsed)) => match validity_in(&answer)? {
+                // An extension without `WITHIN` either has the whole ttl, or gets an error that explains the cut.
+                Some(validity) if seems_cut(*ttl, validity, elapsed) => extend_fully(client, lock, token, *ttl).await?,
+                _ => answer,
+            },
             None => holder.send(client, command(None)).await?,
         };
-        match answer {
-            Value::Int(validity) => Ok(format!("locked for {}", proxy::duration(validity.unsigned_abs()))),
-            Value::Nil => Err(not_held()),
-            _ => Err(Failure::Unavailable("unexpected reply to REXTEND".to_owned())),
-        }
+        validity_in(&answer)?.map(locked_for).ok_or_else(not_held)
     })
 }
 
-/// Retries an extension with `WITHIN` until the validity ends at `until`. Returns `None` if only a plain extension can
-/// tell whether the lock is held.
+/// Returns the validity in a reply to `REXTEND`, or `None` if the token does not hold the lock.
+fn validity_in(reply: &Value) -> Result<Option<Duration>, Failure> {
+    match reply {
+        Value::Int(millis) => Ok(Some(Duration::from_millis(millis.unsigned_abs()))),
+        Value::Nil => Ok(None),
+        _ => Err(Failure::Unavailable("unexpected reply to REXTEND".to_owned())),
+    }
+}
+
+fn locked_for(validity: Duration) -> String {
+    format!("locked for {}", proxy::duration(u64::try_from(validity.as_millis()).unwrap_or(u64::MAX)))
+}
+
+/// Retries an extension with `WITHIN` until the validity ends at `until`. Returns the reply and the time that its request
+/// took, or `None` if only a plain extension can tell whether the lock is held.
 async fn send_within<'a>(
     client: &mut LockClient,
     command: impl Fn(Option<Moment>) -> Command<'a>,
     until: Moment,
-) -> Result<Option<Value>, Failure> {
+) -> Result<Option<(Value, Duration)>, Failure> {
     loop {
-        let left = until.since(now());
-        if left.as_millis() == 0 {
+        let sent_at = now();
+        if until.since(sent_at).as_millis() == 0 {
             return Ok(None);
         }
         // The rest of the validity is left for other proxies, in case this one hangs.
         let within = until.min(now().after(RUN_STEP_TIMEOUT / 2));
         match client.send(command(Some(within)), RUN_STEP_TIMEOUT).await {
             // A reclaim counts only within the previous validity.
-            Ok(answer) => return Ok((now() < until).then_some(answer)),
+            Ok(answer) => return Ok((now() < until).then_some((answer, now().since(sent_at)))),
             Err(error) => match client.fail_over(&error, until.since(now()).min(RUN_STEP_TIMEOUT / 2)).await {
                 Err(Error::Unavailable(_)) => return Ok(None),
                 other => other?,
@@ -210,7 +233,8 @@ impl HolderArgs {
         name: &'static str,
         action: impl AsyncFnOnce(&mut LockClient) -> Result<String, Failure>,
     ) -> ExitCode {
-        let step = Step { name, key: &self.key, source: &self.source, verbose: self.verbose, conflict_status: 0 };
+        let Self { key, source, verbose, .. } = self;
+        let step = Step { name, key, source, verbose: *verbose, conflict_status: 0, unprinted: Cell::default() };
         step.run(async |client| {
             if self.wait.is_some() {
                 client.redials_until = None;
@@ -250,6 +274,8 @@ struct Step<'a> {
     verbose: bool,
     /// The exit status if another client holds the lock.
     conflict_status: u8,
+    /// A granted lock and its token, until that has been printed.
+    unprinted: Cell<Option<(Lock, String)>>,
 }
 
 impl Step<'_> {
@@ -290,6 +316,10 @@ impl Step<'_> {
             outcome = action(&mut client) => self.report(outcome),
             signal = terminating_signal(&mut signals) => RunEnd::Signal(signal),
         };
+        // Without its token, the lock could only expire.
+        if let Some((lock, token)) = self.unprinted.take() {
+            let _ = client.request(Command::Unlock { lock: &lock, token: &token }, RUN_STEP_TIMEOUT, now()).await;
+        }
         // Closing the connection withdraws a grant in flight, which an in-process proxy finishes before it stops.
         drop(client);
         if let Some(embedded) = embedded {
