@@ -46,7 +46,7 @@ $hosts = [new Host(), new Host()];
 $now = new DateTimeImmutable();
 expect('onOneServer', array_map(fn ($host) => $host->schedule->serverShouldRun($host->task, $now), $hosts), [true, false]);
 
-// Its lock is one of 86,400 s.
+// Its lock is one of 86,400 s, and that of onOneServer one of 3,600 s. The proxies have the default limits on ttls.
 [$one, $other] = array_column($hosts, 'task');
 expect('withoutOverlapping', [$one->mutex->create($one), $other->mutex->create($other), $other->mutex->exists($other)], [true, false, true]);
 $one->mutex->forget($one);

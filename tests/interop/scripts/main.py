@@ -132,7 +132,7 @@ def compare(text, form, direct, adopted):
         if deed == "never":
             request = text, [KEY] + [f"{KEY}:{number}" for number in range(5)], ["me"] + [2_000_000] * 6, holder
             found = outcome(adopted, *request)
-            is_refused = "`adopt`" in str(found[0]) or "max_ttl_ms" in str(found[0])
+            is_refused = "`adopt`" in str(found[0])
             expected = [found[0], holder, 1_000 if holder else -2] if is_refused else outcome(direct, *request)
             assert found == expected, (holder, found, expected)
             continue

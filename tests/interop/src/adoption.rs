@@ -16,7 +16,8 @@ use crate::stage::{self, Environment};
 
 /// The TTL of the test's locks. It is long because a library's first command may take many seconds on a busy machine.
 const TTL_MS: u64 = 120_000;
-const EXTENDED_MS: u64 = 2 * TTL_MS;
+/// A day, as schedulers take it. The proxy has default settings.
+const EXTENDED_MS: u64 = 86_400_000;
 /// The TTL of locks that must expire during the test: short enough to wait for, and a whole number of seconds for
 /// libraries that count in seconds.
 const SHORT_TTL_MS: u64 = 2_000;
@@ -79,7 +80,7 @@ impl Servers {
         let upstream = Server::start(kind, ServerOptions::default()).await;
         // Some libraries prefix the lock's name.
         let options = stage::options(&primaries, &upstream.address()).set("adopt", "*adopted:*");
-        let options = options.set("adopt_pending", "*pending:*").set("max_ttl_ms", EXTENDED_MS);
+        let options = options.set("adopt_pending", "*pending:*");
         let proxy = Proxy::start(stage::binary(), options).await;
         Self { primaries, upstream, proxy }
     }

@@ -35,7 +35,7 @@ pub(crate) async fn check(program: &Program, environment: &Environment, patience
     Ok(title)
 }
 
-/// Two proxies with servers of their own, which allow ttls of a day.
+/// Two proxies with servers of their own, and the default limits on ttls.
 pub(crate) struct Deployment {
     pub(crate) proxies: [Proxy; 2],
     state: LockState,
@@ -48,7 +48,7 @@ impl Deployment {
         let primaries = Fleet::start(Kind::any(), 3).await;
         let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
         let patterns = Patterns::all_in(state, patterns);
-        let options = patterns.configure(stage::options(&primaries, &upstream.address())).set("max_ttl_ms", 86_400_000);
+        let options = patterns.configure(stage::options(&primaries, &upstream.address()));
         let proxies =
             [Proxy::start(stage::binary(), options.clone()).await, Proxy::start(stage::binary(), options).await];
         Self { proxies, state, upstream, _primaries: primaries }

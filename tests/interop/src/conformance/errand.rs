@@ -2,6 +2,7 @@
 
 mod connections;
 mod interface;
+mod long_locks;
 
 use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -49,11 +50,13 @@ pub(crate) enum Errand {
     StaleSpares,
     FrozenBehindBalancer,
     MissingPassword,
+    MonthLong,
+    CutRenewals,
     Causes,
     NearBurst,
 }
 
-pub(crate) const ERRANDS: [Errand; 20] = [
+pub(crate) const ERRANDS: [Errand; 22] = [
     Errand::ManyLocks,
     Errand::BusyKey,
     Errand::Cancellations,
@@ -72,6 +75,8 @@ pub(crate) const ERRANDS: [Errand; 20] = [
     Errand::StaleSpares,
     Errand::FrozenBehindBalancer,
     Errand::MissingPassword,
+    Errand::MonthLong,
+    Errand::CutRenewals,
     Errand::Causes,
     Errand::NearBurst,
 ];
@@ -91,7 +96,7 @@ async fn scene<'a>(stage: &'a Stage, command: &'a str) -> Scene<'a> {
     let (primaries, authority, port) = (Fleet::start(Kind::any(), 3).await, Authority::new(), free_port());
     let own = authority.issue("proxy", &["127.0.0.1"]);
     let listen = format!("rediss://127.0.0.1:{port}/?cert_file={}&key_file={}", own.cert_file, own.key_file);
-    let options = ProxyOptions::new(primaries.addresses()).set("max_ttl_ms", LONG.as_millis());
+    let options = ProxyOptions::new(primaries.addresses());
     let options = options.argument("--listen").argument(listen).await_ready();
     let proxy = Proxy::start(stage.built.join("redlock-proxy"), options).await;
     let (front, secure) = (Relay::start(proxy.address()), Relay::start(format!("127.0.0.1:{port}")));
@@ -131,11 +136,12 @@ pub(crate) async fn run(stage: &Stage, command: &str, finished: &Barrier) -> Vec
         scene.address_forms()
     );
     outcomes.extend([order, slow_votes, restarts, cut_off, follower, news, one_try, observation, forms]);
-    let ((hanging, spares), (frozen, password)) =
-        tokio::join!(async { (scene.hanging_connections().await, scene.stale_spares().await) }, async {
-            (scene.frozen_behind_balancer().await, scene.missing_password().await)
-        });
-    outcomes.extend([hanging, spares, frozen, password, scene.causes().await]);
+    let ((hanging, spares), (frozen, password), (month, cut)) = tokio::join!(
+        async { (scene.hanging_connections().await, scene.stale_spares().await) },
+        async { (scene.frozen_behind_balancer().await, scene.missing_password().await) },
+        async { (scene.month_long().await, scene.cut_renewals().await) }
+    );
+    outcomes.extend([hanging, spares, frozen, password, month, cut, scene.causes().await]);
 
     // Replies are fast only while no other errand takes the CPU.
     drop(scene);
@@ -179,7 +185,7 @@ impl Scene<'_> {
 
     /// Starts a further proxy, which reaches the primaries at `addresses`. A busy machine does not cost it its quorum.
     async fn patient_proxy(&self, addresses: Vec<String>) -> Proxy {
-        let options = ProxyOptions::new(addresses).set("max_ttl_ms", LONG.as_millis()).set("node_timeout_ms", 900);
+        let options = ProxyOptions::new(addresses).set("node_timeout_ms", 900);
         Proxy::start(self.stage.built.join("redlock-proxy"), options.await_ready()).await
     }
 
@@ -328,7 +334,7 @@ impl Scene<'_> {
     /// both addresses, and some that of a balancer.
     async fn order_after_restarts(&self) -> Result<(), String> {
         let program = self.stage.built.join("redlock-proxy");
-        let options = ProxyOptions::new(self.primaries.addresses()).set("max_ttl_ms", LONG.as_millis()).await_ready();
+        let options = ProxyOptions::new(self.primaries.addresses()).await_ready();
         let mut proxies = [Proxy::start(&program, options.clone()).await, Proxy::start(&program, options).await];
         let balancer = Relay::start(proxies[0].address());
         let [first, second, either] =
@@ -365,7 +371,7 @@ impl Scene<'_> {
     async fn slow_votes(&self) -> Result<(), String> {
         let primaries = Fleet::start(Kind::any(), 3).await;
         let links: Vec<_> = primaries.addresses().into_iter().map(Relay::start).collect();
-        let options = ProxyOptions::new(links.iter().map(Relay::address)).set("max_ttl_ms", LONG.as_millis());
+        let options = ProxyOptions::new(links.iter().map(Relay::address));
         let proxy = Proxy::start(self.stage.built.join("redlock-proxy"), options.await_ready()).await;
         let mut driver =
             Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", proxy.address()))]);

@@ -151,7 +151,7 @@ impl Scene<'_> {
 
     /// An address that lacks its password is reported while another works, and a final error names the cause of each.
     pub(super) async fn missing_password(&self) -> Result<(), String> {
-        let options = ProxyOptions::new(self.primaries.addresses()).set("max_ttl_ms", LONG.as_millis());
+        let options = ProxyOptions::new(self.primaries.addresses());
         let options = options.set("node_timeout_ms", 900).password("secret").await_ready();
         let proxy = Proxy::start(self.stage.built.join("redlock-proxy"), options).await;
         let [first, second] = [proxy.address(), proxy.address()].map(Relay::start);

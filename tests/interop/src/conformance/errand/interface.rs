@@ -111,7 +111,7 @@ impl Scene<'_> {
         let ipv6 = TcpListener::bind("[::1]:0").is_ok().then(|| format!("[::1]:{}", free_port()));
         listeners.extend(ipv6.clone());
 
-        let options = ProxyOptions::new(self.primaries.addresses()).set("max_ttl_ms", LONG.as_millis());
+        let options = ProxyOptions::new(self.primaries.addresses());
         let options = options.set("node_timeout_ms", 900).await_ready();
         let open = listeners.iter().fold(options.clone(), |all, it| all.argument("--listen").argument(it));
         let guarded = options.password("p@ss").set("users", "[{name: billing, password: 'b:ll', lock: ['*']}]");
