@@ -467,11 +467,7 @@ fn config(values: &mut Values) -> Option<Config> {
         password,
         second_password: values.password(&keys::AUTH_SECOND_PASSWORD, &keys::AUTH_SECOND_PASSWORD_FILE),
         allow_anonymous: values.boolean(&keys::AUTH_ALLOW_ANONYMOUS),
-        session: SessionConfig {
-            max_lifetime: duration_or_none(values, &keys::SESSION_MAX_LIFETIME_MS),
-            client_silence: duration_or_none(values, &keys::SESSION_CLIENT_SILENCE_MS),
-            release_on_close: values.boolean(&keys::SESSION_RELEASE_ON_CLOSE),
-        },
+        session: session(values),
         rbreak: values.boolean(&keys::RBREAK),
         tcp: tcp(values),
         limits: limits(values),
@@ -484,6 +480,14 @@ fn config(values: &mut Values) -> Option<Config> {
     check_loops(values, &config);
     check_pairs(values, &config);
     Some(config)
+}
+
+fn session(values: &mut Values) -> SessionConfig {
+    SessionConfig {
+        max_lifetime: duration_or_none(values, &keys::SESSION_MAX_LIFETIME_MS),
+        client_silence: duration_or_none(values, &keys::SESSION_CLIENT_SILENCE_MS),
+        release_on_close: values.boolean(&keys::SESSION_RELEASE_ON_CLOSE),
+    }
 }
 
 fn limits(values: &mut Values) -> Limits {
@@ -814,9 +818,9 @@ impl Effective {
             ..
         } = new.config;
         self.config = Config {
+            max_long_ttl,
             max_ttl,
             is_max_ttl_explicit,
-            max_long_ttl,
             max_wait,
             users,
             password,

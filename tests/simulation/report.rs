@@ -78,7 +78,7 @@ impl Shrinker {
                 // Without its nights, a schedule of days would take as long to run as all others together.
                 let may_drop = |(_, event): &mut (Ms, Event)| !matches!(event, Event::Night(..));
                 self.attempt(|it| {
-                    it.events.extract_if(first..it.events.len().min(first + size), may_drop).for_each(drop)
+                    it.events.extract_if(first..it.events.len().min(first + size), may_drop).for_each(drop);
                 });
             }
         }

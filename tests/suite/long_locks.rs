@@ -110,9 +110,8 @@ async fn locks_of_a_day_survive_a_clean_restart_of_all_trusted_members() {
     let mut fleet = Fleet::start_with(kind, 3, ServerOptions::saving_at_shutdown(kind)).await;
     let mut proxy = start(options(&fleet.addresses()).set("trust_disk", "on")).await;
     let tokens = take_all(&proxy).await;
-    let is_trusted = async || {
-        format!("{:?}", proxy.command(&["RPRIMARIES"]).await).matches("restart would be trusted").count() == 3
-    };
+    let is_trusted =
+        async || format!("{:?}", proxy.command(&["RPRIMARIES"]).await).matches("restart would be trusted").count() == 3;
     eventually(is_trusted, "the seals").await;
 
     proxy.kill();
@@ -131,7 +130,10 @@ async fn a_young_set_says_so_everywhere_until_its_wait_is_ended() {
     let reports = async || {
         let reply = format!("{:?}", proxy.command(&["RLOCK", "job", DAY]).await);
         let reports = [reply, primaries(&proxy, &["--wait", "1m"]).await, get(&admin, "/state").await.body];
-        reports.iter().filter(|report| report.contains("may have lost long locks") && report.contains(BEGIN_NOW)).count()
+        reports
+            .iter()
+            .filter(|report| report.contains("may have lost long locks") && report.contains(BEGIN_NOW))
+            .count()
     };
     assert_eq!((reports().await, proxy.counter("young_seconds").await), (0, 0));
 

@@ -31,7 +31,9 @@ use super::incarnations::AGE;
 use super::marker::{epoch, number};
 use super::peer::KnownPrimary;
 use super::standing::Standing;
-use super::{BEGIN_NOW, Epoch, Marker, MarkerState, MemberKeys, Members, Membership, RefillKind, RefillOrder};
+use super::{
+    BEGIN_NOW, Epoch, Marker, MarkerState, MemberKeys, Members, Membership, NoVoteReason, RefillKind, RefillOrder,
+};
 use crate::limits::{MAX_LONG_TTL_MS, RECORD_MS, STEP_REFUTATION_TIME, WAIVER_TIMEOUT};
 use crate::lock::{Drift, Moment, NodeId, NodeSet, Ttl};
 
@@ -206,6 +208,12 @@ impl Membership {
     /// Returns the ttls for which the primary's latest batch counts. `short` is [`Self::longest_short_ttl`].
     pub fn maturity_of(&self, node: NodeId, short: Ttl) -> Maturity {
         Maturity { short, age: self.peers[node.index()].age().time, drift: self.rules.drift }
+    }
+
+    /// Returns why the member must not store a new lock with this ttl, if it is too young.
+    pub fn refusal_of(&self, node: NodeId, ttl: Ttl, now: Moment) -> Option<NoVoteReason> {
+        let left = self.maturity_of(node, self.longest_short_ttl()).wait_for(ttl)?;
+        Some(self.votes(node, now).err().unwrap_or(NoVoteReason::Young(left)))
     }
 
     /// Returns the ttls for which a quorum of the reachable voters is old enough, or `None` if those are too few anyway.

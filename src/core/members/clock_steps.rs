@@ -183,7 +183,8 @@ impl Membership {
             peer.clock.add_doubt(span);
         }
         if step.gain >= INTOLERABLE {
-            peer.age.stepped_at = peer.age.stepped_at.or(Some(now).filter(|_| peer.clock.ignored_until <= Some(now)));
+            let is_news = peer.clock.ignored_until <= Some(now);
+            peer.age.stepped_at = peer.age.stepped_at.or(is_news.then_some(now));
             peer.clock.ignored_until = peer.clock.ignored_until.max(Some(until));
         } else {
             let gains = [Gain { most, ..Gain::default() }].into();

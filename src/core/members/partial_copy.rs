@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::age::{Age, nth_oldest};
 use super::peer::KnownPrimary;
 use super::standing::Standing;
-use super::{Epoch, Marker, Membership, RefillKind};
+use super::{Epoch, Marker, Members, Membership, RefillKind};
 use crate::limits::{MARKING_RETRY_DELAY, PRIMARIES};
 use crate::lock::{Moment, NodeId, NodeSet};
 
@@ -208,7 +208,7 @@ impl Membership {
     }
 
     fn others<'a>(&'a self, peer: &'a KnownPrimary) -> impl Iterator<Item = NodeId> + 'a {
-        let names = self.newest().into_iter().flat_map(|members| members.names());
+        let names = self.newest().into_iter().flat_map(Members::names);
         names.filter(|name| **name != peer.name).filter_map(|name| self.node_of(name))
     }
 }

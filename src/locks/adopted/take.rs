@@ -196,7 +196,7 @@ impl AdoptedLocks {
                 let token = attempt.token.clone();
                 let ticket = round.acquire_ticket(id);
                 let reserve = operation::Acquire { resource, token, ttl, raise: None, wants_ttl: false, ticket };
-                self.coordinator.node(id).submit(reserve.into(), self.coordinator.vote_timeout(acquire));
+                self.coordinator.submit_acquire(id, reserve, self.coordinator.vote_timeout(acquire));
             }
             attempt
         };

@@ -174,7 +174,7 @@ impl Coordinator {
             let timeout = attempt.timeout;
             let wants_ttl = options.wants_ttl;
             for KeyAttempt { resource, round, .. } in attempt.keys() {
-                for (id, node) in self.nodes(round.quorum) {
+                for id in round.quorum.nodes() {
                     let resource = resource.clone();
                     let token = attempt.token.clone();
                     let ticket = round.acquire_ticket(id);
@@ -184,7 +184,11 @@ impl Coordinator {
                         raise.reads_record = request.successor().is_some();
                         raise
                     });
-                    node.submit(operation::Acquire { resource, token, ttl, raise, wants_ttl, ticket }.into(), timeout);
+                    self.submit_acquire(
+                        id,
+                        operation::Acquire { resource, token, ttl, raise, wants_ttl, ticket },
+                        timeout,
+                    );
                 }
             }
             attempt

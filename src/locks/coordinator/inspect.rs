@@ -74,6 +74,13 @@ impl Coordinator {
         if may_be_lost { Inspection { state: LockState::Unknown, ..found } } else { found }
     }
 
+    /// Returns the leftovers that block permits of the semaphore which `found` shows.
+    pub(super) async fn blocking_permits(&self, resource: &Resource, found: &Inspection) -> Vec<Inspection> {
+        let numbers = found.semaphore.into_iter().flat_map(|permits| permits.parts(0)).flatten();
+        let names: Vec<Resource> = numbers.map(|it| resource.permit(it)).collect();
+        join_all(names.iter().map(|name| self.holders_of(name))).await
+    }
+
     /// Returns the names of the records of those permits of `resource` that are held, even without an entry.
     pub async fn names_of_held_permits(
         &self,

@@ -3,11 +3,13 @@
 //! A young member's vote on such a ttl does not count in any case. The check before the round keeps a request that cannot
 //! succeed from writing long records, and tells its client why.
 
+use std::time::Duration;
+
 use super::acquire::round::ValidityWindow;
 use super::{Coordinator, NoQuorum};
 use crate::limits::ROUND_MAX_DURATION;
-use crate::lock::{Moment, Resource, SafetyBounds, Ttl};
-use crate::primary::operation::KeepCounter;
+use crate::lock::{Moment, NodeId, Resource, SafetyBounds, Ttl};
+use crate::primary::operation::{Acquire, Cancelled, Exchange, KeepCounter};
 
 impl Coordinator {
     /// Whether a quarantine would not outlast a record with this ttl.
@@ -23,6 +25,19 @@ impl Coordinator {
             return Ok(());
         }
         self.set.maturity().and_then(|maturity| maturity.youth(ttl)).map_or(Ok(()), |it| Err(NoQuorum::young(it)))
+    }
+
+    /// Sends an acquire, unless the member is too young for it. Its vote would not count, but a later read could find the
+    /// record on a quorum, and take that for a grant.
+    #[inline]
+    pub(crate) fn submit_acquire(&self, node: NodeId, mut acquire: Acquire, timeout: Duration) {
+        if self.is_long(acquire.ttl)
+            && let Some(reason) = self.set.refusal_of(node, acquire.ttl)
+        {
+            acquire.cancel(Cancelled::Unsent, reason);
+        } else {
+            self.node(node).submit(acquire.into(), timeout);
+        }
     }
 
     /// Cuts the ttl of a renewal to what the members' ages allow.

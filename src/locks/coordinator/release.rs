@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::deletes::{Delete, WakeWaiters};
+use super::inspect::Inspection;
 use super::reporting::holds::Releaser;
 use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
@@ -205,13 +206,14 @@ impl Coordinator {
         is_target: impl Fn(&[u8]) -> bool,
         client: &ClientPresence,
     ) -> Released {
-        let found = self.holders_of(&resource).await;
-        let mut target = found
-            .holders
-            .into_iter()
-            // A key without an expiry is no lock.
-            .find(|holder| holder.remaining.is_some() && is_target(&holder.token))
-            .map(|holder| (resource.clone(), holder.token));
+        // A key without an expiry is no lock.
+        let target_in = |found: &Inspection| {
+            let holder = found.holders.iter().find(|holder| holder.remaining.is_some() && is_target(&holder.token))?;
+            Some((holder.resource.clone(), holder.token.clone()))
+        };
+
+        let mut found = self.holders_of(&resource).await;
+        let mut target = target_in(&found);
         if target.is_none() && found.state != LockState::Unknown {
             let permits = match self.held_permits((&resource, Permits::MAX), client, Voters::Sound).await {
                 Ok(permits) => permits,
@@ -222,6 +224,14 @@ impl Coordinator {
                 .find(|(_, token)| is_target(token))
                 .map(|(number, token)| (resource.permit(number), token));
         }
+        if target.is_none()
+            && let Some(permit) =
+                self.blocking_permits(&resource, &found).await.into_iter().find(|it| target_in(it).is_some())
+        {
+            target = target_in(&permit);
+            found = permit;
+        }
+
         let Some((resource, token)) =
             target.and_then(|(resource, token)| Some((resource, Token::of_record(token).ok()?)))
         else {

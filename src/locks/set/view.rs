@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::waits::Reclaimed;
 use crate::clock::Clock;
-use crate::lock::{NodeSet, Quorum, Ttl};
+use crate::lock::{NodeId, NodeSet, Quorum, Ttl};
+use crate::primary::NoVoteReason;
 use crate::primary::members::{Maturity, Membership, Name, SetWait, WaitCause};
 use crate::primary::shared_members::SharedMembers;
 
@@ -25,6 +26,11 @@ pub trait LockSet: Debug + Send + Sync + 'static {
     /// The ttls for which a quorum is old enough; `None` unless a quorum votes.
     fn maturity(&self) -> Option<Maturity> {
         Some(Maturity::UNLIMITED)
+    }
+
+    /// Why this member must not store a new lock with this long ttl, if it is too young.
+    fn refusal_of(&self, _node: NodeId, _ttl: Ttl) -> Option<NoVoteReason> {
+        None
     }
 
     /// The members whose lack of a record can show that it is a stray.
@@ -85,6 +91,10 @@ impl LockSet for TrackedSet {
 
     fn maturity(&self) -> Option<Maturity> {
         self.members.read(|known| known.maturity(self.clock.now()))
+    }
+
+    fn refusal_of(&self, node: NodeId, ttl: Ttl) -> Option<NoVoteReason> {
+        self.members.read(|known| known.refusal_of(node, ttl, self.clock.now()))
     }
 
     fn complete_members(&self) -> NodeSet {

@@ -5,7 +5,7 @@ use redlock_locks::settings::Refill;
 use super::Canary;
 use crate::clients::{Client, Renewal};
 use crate::directed::{HOLDER, ONCE};
-use crate::hosts::{A, ABC, B, C, P0, P1, PROXIES};
+use crate::hosts::{A, ABC, B, C, P0, P1};
 use crate::oracles::Oracle::Exclusion;
 use crate::schedule::Event::{self, Cut, Hold, Isolate, Reset, Run, Stop};
 use crate::schedule::How::{Crash, Wipe};
@@ -45,15 +45,16 @@ fn a_member_that_waits_out_its_quarantine_gets_the_survivors_long_locks() {
 fn only_a_complete_member_shows_that_a_long_record_is_a_stray() {
     let short = Client { hold: (12_000, 12_000), renewal: Renewal::Plain, ..ONCE };
     let events = [
-        (0, Cut(PROXIES, C, 1_000)),
+        (0, Cut(P0, C, 1_000)),
+        (0, Reset(P0, C)),
+        (5, Run(FREEZE)),
         (500, Stop(P0, Crash, 1_000)),
-        (500, Reset(P0, C)),
         (900, Isolate(B, 14_000)),
         (900, Cut(P1, B, 34_000)),
         (900, Stop(A, Wipe, 100)),
         (17_000, Run(short)),
     ];
-    let schedule = frozen(60_000, events).with(|it| it.proxies[0].refill = Refill::Off);
+    let schedule = Schedule::new(60_000, events).with(|it| (it.max_ttl, it.proxies[0].refill) = (5_000, Refill::Off));
     Canary::IncompleteMemberShowsStray.breaks(Exclusion, &schedule);
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn wrap(canary: Option<Canary>, nodes: Vec<Arc<dyn LockNode>>) -> Vec
 
 pub(crate) fn wrap_set(canary: Option<Canary>, inner: Arc<dyn LockSet>) -> Arc<dyn LockSet> {
     let Some(canary) = canary else { return inner };
-    Arc::new(FaultySet { inner, canary })
+    Arc::new(FaultySet { canary, inner })
 }
 
 #[derive(Debug)]
@@ -83,6 +83,10 @@ impl LockSet for FaultySet {
 
     fn maturity(&self) -> Option<Maturity> {
         if self.canary == Canary::AgeIgnored { Some(Maturity::UNLIMITED) } else { self.inner.maturity() }
+    }
+
+    fn refusal_of(&self, node: NodeId, ttl: Ttl) -> Option<NoVoteReason> {
+        self.inner.refusal_of(node, ttl).filter(|_| self.canary != Canary::AgeIgnored)
     }
 
     fn complete_members(&self) -> NodeSet {

@@ -3,7 +3,7 @@
 use super::{HOLDER, ONCE, SESSION, expect, rival, without};
 use crate::clients::{Client, Ending, Kind};
 use crate::hosts::{A, ABC, B, C, D, Hosts, MASTERS, P0, P1, PROXIES};
-use crate::oracles::{Key, Oracle};
+use crate::oracles::{Key, Oracle, Request};
 use crate::schedule::Event::{self, Alone, BeginNow, ChangeMembers, Isolate, Night, Run, Step, Stop};
 use crate::schedule::How::{Clean, Crash, Wipe};
 use crate::schedule::{DAY, HOUR, Ms, Schedule};
@@ -38,7 +38,7 @@ fn after_a_total_loss_each_lock_pauses_for_its_own_ttl() {
         asks(HOUR + 60_000, 5, DAY),
     ];
     expect(&quick(HOUR + 65_000, events), |world| {
-        world.requests().map(|it| it.is_granted()).eq([true, false, true, false, true, false])
+        world.requests().map(Request::is_granted).eq([true, false, true, false, true, false])
     });
 }
 
@@ -46,6 +46,17 @@ fn after_a_total_loss_each_lock_pauses_for_its_own_ttl() {
 fn a_short_rival_gets_a_lock_of_which_every_copy_is_lost() {
     let schedule = quick(15_000, [(0, Run(FREEZE)), (1_000, Stop(ABC, Wipe, 100)), rival(12_000)]);
     expect(&schedule, |world| world.granted_at(1).is_some() && world.excused(Oracle::Exclusion) > 0);
+}
+
+/// The first member that votes again voids the attempts in flight, which then count their records by a read.
+#[test]
+fn no_long_lock_is_granted_at_the_moment_when_young_members_begin_to_vote() {
+    let asking = |kind, lock| Client { kind, lock, ttl: DAY, is_long: true, repeats: 2_000, pause: (1, 3), ..ONCE };
+    for seed in 0..6 {
+        let events =
+            [(0, Stop(ABC, Wipe, 100)), (5_000, Run(asking(Kind::Plain, 0))), (5_000, Run(asking(Kind::Adopted, 1)))];
+        expect(&quick(7_000, events).with(|it| (it.seed, it.round_trip) = (seed, (2, 60))), |it| it.held() == 0);
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::records::Record;
 use super::recovery::until;
 use super::truth::RESUMPTION;
 use super::{Excuse, Key, Oracle, Reply, Request, Standing};
-use crate::clients::Client;
+use crate::clients::{Client, Kind};
 use crate::hosts::{Hosts, MASTERS, MEMBERS, NONE};
 use crate::schedule::{DAY, Ms};
 use crate::world::{World, operator, sleep, with};
@@ -222,20 +222,29 @@ pub(super) async fn free_all(set: usize) {
         return;
     }
 
+    // The operator has stopped the holders.
+    with(|world| {
+        let long = world.ledger.long.iter().copied().filter(|id| world.set_of(*id) == set);
+        long.collect::<Vec<_>>().into_iter().for_each(|id| world.ledger.grants[id].is_reported = true);
+    });
+
     // Each call breaks one holder.
     for _ in 0..40 {
         let keys = with(|world| world.blocked_keys(set));
         if keys.is_empty() {
             break;
         }
-        with(|world| keys.into_iter().for_each(|key| operator::break_lock(world, key)));
+        with(|world| keys.into_iter().for_each(|key| operator::break_lock(world, key.lock)));
         sleep(1_000).await;
     }
 
     let Some(host) = with(|world| world.serving(set).next().map(|it| it.host)) else { return };
     with(|world| {
         if let Some(key) = world.blocked_keys(set).first() {
-            world.judge(Oracle::Recovery, Some(key.lock), None, "`break` leaves the lock blocked");
+            // A semaphore's entry may outlive a permit whose loss goes unnoticed.
+            let is_semaphore = world.ledger.requests_for(key.lock).any(|(_, it)| it.client.kind == Kind::Permit);
+            let excuse = world.uncovered(set, 0).filter(|_| is_semaphore && key.permit.is_none());
+            world.judge(Oracle::Recovery, Some(key.lock), excuse, format!("`break` leaves {key:?} blocked"));
         }
         operator::begin_now(world, Hosts::one(host));
     });

@@ -9,7 +9,7 @@ use crate::hosts::{
     FIRST_OTHER, FIRST_PROXY, Host, Hosts, MASTERS, MEMBERS, NONE, OTHER_SERVERS, PROXIES, SENTINELS, SERVERS, U, V,
     twin,
 };
-use crate::oracles::{Key, Loss};
+use crate::oracles::Loss;
 use crate::schedule::{EVER, Event, How, Ms, Old};
 use crate::server::Eviction;
 use crate::server::resp::Command;
@@ -74,10 +74,7 @@ impl World {
             Event::RefuseWrites(servers, lasts) => {
                 self.impose(self.locate(servers), |it| it.refuses_writes_until = now + lasts);
             }
-            Event::Night(how, lasts) => {
-                self.apply(how.map_or(Event::Freeze(PROXIES, lasts), |how| Event::Stop(PROXIES, how, lasts)));
-                self.plan(now + DUSK, Due::Skip(now + lasts - DUSK));
-            }
+            Event::Night(how, lasts) => self.begin_night(how, lasts),
             Event::Step(servers, by) => self.step(self.locate(servers), by),
             Event::Throttle(rate) => self.service_time = 1_000_000 / rate,
             Event::Failover(U, old) => self.fail_over_upstream(old),
@@ -87,12 +84,17 @@ impl World {
             Event::ChangeMembers(members, proxies) => operator::change_members(self, members, proxies),
             Event::Begin(proxies) => operator::begin(self, proxies),
             Event::BeginNow(proxies) => operator::begin_now(self, proxies),
-            Event::Break(lock) => operator::break_lock(self, Key::of(lock)),
+            Event::Break(lock) => operator::break_lock(self, lock),
             Event::Before(command, servers, delay, events) => {
                 self.traps.push(Trap { command, servers: self.locate(servers), delay, events });
             }
         }
         self.watch();
+    }
+
+    fn begin_night(&mut self, how: Option<How>, lasts: Ms) {
+        self.apply(how.map_or(Event::Freeze(PROXIES, lasts), |how| Event::Stop(PROXIES, how, lasts)));
+        self.plan(self.now + DUSK, Due::Skip(self.now + lasts - DUSK));
     }
 
     fn impose(&mut self, servers: Hosts, change: impl Fn(&mut Condition)) {

@@ -141,7 +141,8 @@ pub(super) async fn apply(set: usize, members: Hosts) {
     }
 }
 
-pub(crate) fn break_lock(world: &mut World, key: Key) {
+pub(crate) fn break_lock(world: &mut World, lock: usize) {
+    let key = Key::of(lock);
     let Some(proxy) = world.ledger.locks.get(&key).and_then(|it| world.proxies(it.set).pop()) else { return };
     tokio::spawn(async move {
         let is_target = |record: &[u8]| {

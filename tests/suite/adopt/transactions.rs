@@ -105,7 +105,7 @@ async fn unsupported_transactions_are_not_partly_run() {
         "WATCH K; MULTI; DEL K L; EXEC",
         "MULTI; DEL K D; EXEC",
         "WATCH K; WATCH D; MULTI; DEL K; EXEC",
-        "WATCH K; MULTI; EXPIRE K 5000; EXEC",
+        "WATCH K; MULTI; EXPIRE K 5000000; EXEC",
         "WATCH D; WATCH K",
         "MULTI; INCR D; DEL K; INCR K; EXEC",
         "MULTI; INCR D; DEL K; HELLO 3; EXEC",
