@@ -310,12 +310,17 @@ impl World {
             }
             match first.remove() {
                 Due::Event(event) => self.apply(*event),
+                Due::Start(host) if self.now < self.skipped_until => self.plan(self.skipped_until, Due::Start(host)),
                 Due::Start(host) => self.start(host),
                 Due::Thaw(process) => self.thaw(process),
                 Due::Delivery(connection, direction) => self.deliver(connection, direction),
                 Due::Writable(connection, direction) => self.network.connections[connection].end(direction).wake(),
                 Due::Unblock(connection) => self.try_unblocking(connection),
-                Due::Skip(until) => self.skipped_until = until.next_multiple_of(TICK),
+                Due::Skip(until) => {
+                    self.skipped_until = until.next_multiple_of(TICK);
+                    // Some may have started since the night began.
+                    self.freeze(PROXIES, until);
+                }
                 Due::Tick => {
                     self.plan(self.skipped_until.max(self.now + TICK), Due::Tick);
                     self.monitor();

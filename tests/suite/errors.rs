@@ -34,10 +34,10 @@ fn times() -> Vec<Row> {
         rows.push((vec!["RLOCK".into(), "k".into(), number.into()], error::NOT_AN_INTEGER.into()));
         rows.push((vec!["REXTEND".into(), "k".into(), "t".into(), number.into()], error::NOT_AN_INTEGER.into()));
     }
-    for number in ["3", "1", "0", "-1", "-9223372036854775808", "60001", "9223372036854775807"] {
+    for number in ["3", "1", "0", "-1", "-9223372036854775808", "2678400001", "9223372036854775807"] {
         for (name, line) in [("rlock", format!("RLOCK k {number}")), ("rextend", format!("REXTEND k t {number}"))] {
             let refusal = if number.starts_with(['6', '9']) { error::above_max_ttl } else { error::invalid_ttl };
-            rows.push(row(&line, &refusal(name, 4, 60_000)));
+            rows.push(row(&line, &refusal(name, 4, error::LONGEST)));
         }
     }
     rows

@@ -281,12 +281,12 @@ async fn auxiliary_locks_go_on() {
 }
 
 #[tokio::test]
-async fn a_max_ttl_that_is_being_lowered_limits_ttls() {
+async fn a_max_ttl_that_is_being_lowered_says_which_locks_are_long() {
     for scene in Scene::all("lowering") {
         let set = Opened::new(scene).await;
         let proxy = set.proxy().await;
-        let refused = proxy.command(&["RLOCK", "another", "3600001"]).await;
-        assert!(refused.is_error() && refused.text().ends_with("[MAXTTL 3600000]"), "{refused:?}");
+        let refused = proxy.command(&["RLOCK", "another", "4000000"]).await;
+        assert!(refused.is_error_with("NOQUORUM young set"), "{refused:?}");
         assert_locks_go_on(&proxy, &set.scene).await;
         assert_eq!(proxy.counter("quarantines").await, 0);
     }

@@ -32,7 +32,7 @@ async fn take_all(proxy: &Proxy) -> Vec<String> {
 /// Checks that those locks are still held, and that a new long one is granted.
 async fn assert_kept(proxy: &Proxy, tokens: &[String]) {
     for ((name, _), token) in KINDS.iter().zip(tokens) {
-        assert_eq!(proxy.command(&["RLOCK", name, "1000"]).await, Value::Null, "{name}");
+        assert!(proxy.command(&["RLOCK", name, "1000"]).await.is_null(), "{name}");
         assert!(proxy.command(&["REXTEND", name, token, DAY]).await.integer() > DAY_MS * 98 / 100, "{name}");
     }
     granted(&proxy.command(&["RLOCK", "next", MONTH]).await);
@@ -46,7 +46,8 @@ async fn primaries(proxy: &Proxy, words: &[&str]) -> String {
 
 async fn begin_now(proxy: &Proxy) {
     let code = proxy.command(&["RPRIMARIES", "BEGIN", "NOW"]).await.items()[2].text();
-    assert_eq!(proxy.command(&["RPRIMARIES", "BEGIN", "NOW", &code]).await.items()[0].text(), "begun");
+    let outcome = proxy.command(&["RPRIMARIES", "BEGIN", "NOW", &code]).await;
+    assert_eq!(outcome.items()[0].text(), "begun", "{outcome:?}");
 }
 
 async fn lose(servers: &mut [Server], proxy: &Proxy) {
@@ -169,7 +170,8 @@ async fn a_set_of_the_previous_release_is_young_until_its_wait_is_ended() {
     voters(&older, 3).await;
     let token = granted(&older.command(&["RLOCK", "held", "60000"]).await).token;
     let proxy = start(options(&fleet.addresses())).await;
-    assert!(proxy.command(&["RLOCK", "job", DAY]).await.is_error_with("NOQUORUM young set"));
+    let refusal = proxy.command(&["RLOCK", "job", DAY]).await;
+    assert!(refusal.is_error_with("NOQUORUM young set"), "{refusal:?}");
     granted(&older.command(&["RLOCK", "beside", "60000"]).await);
 
     older.kill();

@@ -66,7 +66,7 @@ async fn rmlock_nulls_and_errors_are_those_of_rlock() {
         (&["RMLOCK", "x", "a", "1000"], "ERR numkeys should be greater than 0"),
         (&["RMLOCK", "9", "a", "1000"], "ERR Number of keys can't be greater than number of args"),
         (&["RMLOCK", "2", "a", "a", "1000"], "ERR a key is named twice"),
-        (&["RMLOCK", "2", "a", "b", "3"], &error::invalid_ttl("rmlock", 4, 60_000)),
+        (&["RMLOCK", "2", "a", "b", "3"], &error::invalid_ttl("rmlock", 4, error::LONGEST)),
         (&["RMLOCK", "1", "a", "1000", "FENCE"], error::SYNTAX),
         (&["RMUNLOCK", "1", "a", "t", "more"], &error::arity("rmunlock")),
         (&["RMEXTEND", "1", "a", "t", "x"], error::NOT_AN_INTEGER),

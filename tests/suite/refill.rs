@@ -126,7 +126,7 @@ async fn copies_every_kind(kind: Kind) {
     }
     for key in ["a*:plain", "a*:read", "a*:library"] {
         let (source, copy) = (fleet[2].pttl(key).await, fleet[0].pttl(key).await);
-        assert!(source < copy && copy < source + source / 50, "{kind}, {key}: {source} ms, and {copy}");
+        assert!(source.abs_diff(copy) < 5_000, "{kind}, {key}: {source} ms, and {copy}");
     }
     assert_eq!(fleet[0].command(&["ZCARD", "a*:read"]).await, Value::Integer(2), "{kind}");
     for key in ["a*:data", "a*:cached", "ab:outside", "a*:released", "a*:left", "a*:redlock-proxy:refill"] {

@@ -40,23 +40,36 @@ impl Configured {
 }
 
 #[tokio::test]
-async fn sighup_changes_max_ttl_for_connected_clients() {
+async fn sighup_changes_max_long_ttl_for_connected_clients() {
     for quarantine in ["auto", "off"] {
         let fleet = Fleet::start(Kind::any(), 3).await;
         let options = patient(fleet.addresses()).set("quarantine", quarantine);
-        let configured = Configured::start("attempts: 3\n", options).await;
+        let configured = Configured::start("max_long_ttl_ms: 60000\n", options).await;
         let mut client = configured.proxy.connect().await;
         let refused = |most| error::above_max_ttl("rlock", 4, most);
         assert_eq!(client.call(&["RLOCK", "job", "300000"]).await, Value::error(refused(60_000)));
 
-        let logged = configured.reload("max_ttl_ms: 300000\n", logged::RELOADED).await;
-        assert!(logged.contains("changed=\"max_ttl_ms\"") && !logged.contains("WARN"), "{logged}");
+        let logged = configured.reload("max_long_ttl_ms: 300000\n", logged::RELOADED).await;
+        assert!(logged.contains("changed=\"max_long_ttl_ms\"") && !logged.contains("WARN"), "{logged}");
         let lock = granted(&client.call(&["RLOCK", "job", "300000"]).await);
 
-        configured.reload("max_ttl_ms: 5000\n", logged::RELOADED).await;
+        configured.reload("max_long_ttl_ms: 5000\n", logged::RELOADED).await;
         assert_eq!(client.call(&["RLOCK", "other", "300000"]).await, Value::error(refused(5_000)));
         assert_eq!(client.call(&["RUNLOCK", "job", &lock.token]).await, Value::Integer(1));
     }
+}
+
+async fn stored_max_ttl(proxy: &Proxy) -> i64 {
+    proxy.command(&["RPRIMARIES"]).await.items()[0].field("max_ttl_ms").expect("a marker").integer()
+}
+
+#[tokio::test]
+async fn sighup_raises_max_ttl() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let configured = Configured::start("attempts: 3\n", patient(fleet.addresses())).await;
+    let logged = configured.reload("max_ttl_ms: 300000\n", logged::RELOADED).await;
+    assert!(logged.contains("changed=\"max_ttl_ms\""), "{logged}");
+    eventually(async || stored_max_ttl(&configured.proxy).await == 300_000, "the raise").await;
 }
 
 #[tokio::test]
@@ -70,8 +83,7 @@ async fn sighup_says_why_a_raised_max_ttl_has_no_effect() {
     ] {
         let configured = Configured::start("fence_retention_ms: 60000\n", options).await;
         configured.reload("max_ttl_ms: 300000\nfence_retention_ms: 300000\n", reason).await;
-        let refused = configured.proxy.command(&["RLOCK", &unique_key("job"), "300000"]).await;
-        assert!(refused.is_error() && refused.text().ends_with("[MAXTTL 60000]"), "{refused:?}");
+        assert_eq!(stored_max_ttl(&configured.proxy).await, 60_000);
     }
 }
 

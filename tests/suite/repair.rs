@@ -185,7 +185,7 @@ async fn the_check_before_a_restart_spares_copies_of_tokens() {
 
     for commands in [
         format!("SET copy {released}"),
-        format!("SET copy {released} EX 3600"),
+        format!("SET copy {released} EX 3000000"),
         format!("SET copy host:{held} EX 50"),
         format!("SET copy {released} EX 50; HSET job state running"),
     ] {

@@ -17,7 +17,8 @@
 //! member, whose age a refill would pass on. [Partial copies](super::partial_copy) make a member complete.
 //!
 //! The age is stored after the member's crash vector, so every batch reads it, and it changes atomically with the marker. It
-//! counts by the member's clock, and only under the epoch that it names. A member without one is new.
+//! counts by the member's clock, and only under the epoch that it names. A member without one is as an
+//! earlier release has left it, which granted no long locks: it is new, and complete.
 
 use alloc::format;
 use alloc::string::String;
@@ -131,7 +132,12 @@ impl KnownPrimary {
     /// Returns the age as of the latest probe. It is zero unless the member is sound.
     pub(super) fn age(&self) -> Age {
         let is_valid = matches!(self.standing, Standing::Sound(_)) && self.age.stepped_at.is_none();
-        self.stored_age().filter(|_| is_valid).map_or_default(|stored| stored.at(self.clock.shown_ms))
+        let age = self.stored_age().map_or_else(|| self.unstored_age(), |stored| stored.at(self.clock.shown_ms));
+        if is_valid { age } else { Age::default() }
+    }
+
+    fn unstored_age(&self) -> Age {
+        Age { time: Duration::ZERO, is_complete: self.age.stored.is_none() }
     }
 
     /// Returns an upper bound of its clock, so that an age which is stored from it is not overstated.
@@ -301,7 +307,7 @@ impl Membership {
     /// Returns the age that a sound member should store under `epoch`.
     fn sound_age(&self, peer: &KnownPrimary, epoch: Epoch, now: Moment) -> StoredAge {
         let new = |age| StoredAge::new(age, epoch, peer.clock_ms(now));
-        let stored = peer.stored_age().map_or_else(|| new(Age::default()), |stored| StoredAge { epoch, ..stored });
+        let stored = peer.stored_age().map_or_else(|| new(peer.unstored_age()), |stored| StoredAge { epoch, ..stored });
 
         if let Some(stepped_at) = peer.age.stepped_at {
             // Another proxy may yet show that this one's own clock has stood still.

@@ -180,7 +180,7 @@ pub enum NoVoteReason {
     #[error("quarantined for {left} ms: {0}, in its grace period", left = .1.as_millis())]
     InGrace(QuarantineReason, Duration),
     /// The member may have lost a lock with this ttl, and must get this much older.
-    #[error("too young for this ttl for {} s, unless `{BEGIN_NOW}` ends the wait", .0.as_millis().div_ceil(1_000))]
+    #[error("too young for this ttl for {} s, unless {BEGIN_NOW} ends the wait", .0.as_millis().div_ceil(1_000))]
     Young(Duration),
     #[error("out of memory")]
     OutOfMemory,

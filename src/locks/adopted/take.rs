@@ -395,6 +395,7 @@ impl AdoptedLocks {
         let withdrawal = Delete {
             reason: DeleteReason::Undelivered,
             timeout: self.coordinator.late_timeout(),
+            retry_for: round.window.ttl.as_duration().max(self.coordinator.longest_short_record()),
             ..self.coordinator.requested_delete(resource, &attempt.token)
         };
         let release = self.coordinator.submit_delete(NodeSet::ALL, &withdrawal, identity);

@@ -604,7 +604,7 @@ impl Drop for Attempt {
             }
             self.coordinator.withdraw(
                 round.close(),
-                (resource, &self.token),
+                (resource, &self.token, round.window.ttl),
                 DeleteReason::Undelivered,
                 if round.was_won() { WakeWaiters::Yes } else { WakeWaiters::No },
             );

@@ -166,17 +166,18 @@ impl Coordinator {
         self.cancel_repair(resource, token);
     }
 
-    /// Deletes the records that an attempt or a lost lock may have left on `targets`.
+    /// Deletes the records with this `ttl` that an attempt or a lost lock may have left on `targets`. Those of a long lock are
+    /// pursued for that long, since on a quorum they would pass for a holder's.
     pub(super) fn withdraw(
         &self,
         targets: NodeSet,
-        (resource, token): (&Resource, &Token),
+        (resource, token, ttl): (&Resource, &Token, Ttl),
         reason: DeleteReason,
         wake: WakeWaiters,
     ) {
         self.counters.withdrawals_sent.add(targets.len() as u64);
         self.log_withdrawal(targets, resource, token);
-        self.submit_releases(targets.iter(), (resource, token), reason, wake);
+        self.pursue_releases(targets.iter(), (resource, token), reason, wake, ttl.as_duration());
     }
 
     pub(super) fn replace_token(
@@ -201,14 +202,24 @@ impl Coordinator {
     pub(crate) fn submit_releases(
         &self,
         targets: impl Iterator<Item = NodeId>,
-        (resource, token): (&Resource, &Token),
+        lock: (&Resource, &Token),
         reason: DeleteReason,
         wake: WakeWaiters,
     ) {
+        self.pursue_releases(targets, lock, reason, wake, Duration::ZERO);
+    }
+
+    /// Likewise, and retries for `time`, or until every short record requested so far must have expired.
+    fn pursue_releases(
+        &self,
+        targets: impl Iterator<Item = NodeId>,
+        (resource, token): (&Resource, &Token),
+        reason: DeleteReason,
+        wake: WakeWaiters,
+        time: Duration,
+    ) {
         self.before_delete(resource, token, reason);
-        let now = self.clock.now();
-        // Retry until every record requested so far must have expired.
-        let until = now.after(self.longest_short_record());
+        let until = self.clock.now().after(time.max(self.longest_short_record()));
         let notice = if wake == WakeWaiters::Yes { self.release_notice(resource) } else { None };
         for id in targets {
             let resource = resource.clone();

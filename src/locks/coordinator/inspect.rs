@@ -116,7 +116,7 @@ impl Coordinator {
         self.inspect_record(resource, |seen, _| seen.is_settled(), Voters::Sound).await
     }
 
-    async fn inspect_record(&self, resource: &Resource, is_enough: IsEnough, voters: Voters) -> Inspection {
+    pub(super) async fn inspect_record(&self, resource: &Resource, is_enough: IsEnough, voters: Voters) -> Inspection {
         let question = self.read_records(resource, is_enough, voters);
         let quorum = question.quorum;
         let inspect = question.answer(|records| records.inspect.clone()).await;

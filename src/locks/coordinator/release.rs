@@ -72,7 +72,8 @@ impl Coordinator {
             && self.is_lost_on(caller.as_deref(), &lease)
         {
             // Its records may have outlived its validity.
-            self.withdraw(self.deletable(&lease), (&resource, &token), DeleteReason::Requested, WakeWaiters::Yes);
+            let ttl = lease.lock().lease.ttl();
+            self.withdraw(self.deletable(&lease), (&resource, &token, ttl), DeleteReason::Requested, WakeWaiters::Yes);
             self.counters.runlock_not_held.increment();
             return Released::NotHeld;
         }
@@ -213,6 +214,11 @@ impl Coordinator {
         };
 
         let mut found = self.holders_of(&resource).await;
+        if target_in(&found).is_none() {
+            // Leftovers on half of the members show only in all replies.
+            found = self.inspect_record(&resource, |seen, _| seen.is_complete(), Voters::Sound).await;
+        }
+
         let mut target = target_in(&found);
         if target.is_none() && found.state != LockState::Unknown {
             let permits = match self.held_permits((&resource, Permits::MAX), client, Voters::Sound).await {

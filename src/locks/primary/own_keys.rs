@@ -1,5 +1,7 @@
 //! The keys that the proxy keeps on one primary for itself, and the commands that read and write them.
 
+use xxhash_rust::xxh64::xxh64;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
@@ -174,4 +176,9 @@ impl OwnKeys {
 
 fn span_arguments(span: StepSpan) -> [String; 2] {
     [span.from_ms.to_string(), span.to_ms.to_string()]
+}
+
+/// Returns what follows [`GUARD_PREFIX`] in the guard key for `part` of a token. A collision only makes two repairs take turns.
+pub(crate) fn guard_hash(lock: &[u8], part: &[u8]) -> String {
+    format!("{:016x}", xxh64(part, xxh64(lock, 0)))
 }

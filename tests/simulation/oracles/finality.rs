@@ -153,7 +153,11 @@ impl World {
         let mut found = Vec::new();
         for (key, lock) in self.ledger.locks.iter().filter(|(_, lock)| !lock.records.is_empty()) {
             for record in lock.records.iter().filter(|record| self.is_due_for_removal(*key, record) == Some(true)) {
-                let is_stale = self.delay_of_withdrawal(*key, record) + RETRIES > record.until - record.from;
+                let delay = self.delay_of_withdrawal(*key, record) + RETRIES;
+                let is_stale = delay > record.until - record.from;
+                // A release names no ttl. If it misses a member for longer, the long locks must be evened out.
+                let was_told = |grant: usize| self.ledger.grants[grant].until > 0;
+                let is_given_up = delay > self.max_ttl && self.ledger.grant_of(&record.value).is_some_and(was_told);
                 let owner = Token::owner_in(&record.value).filter(|_| Token::value_in(&record.value).is_none());
                 let is_sibling = |other: &Record| other.value != record.value && Token::owner_in(&other.value) == owner;
                 let took_over = owner.is_some() && lock.all_records().any(is_sibling);
@@ -163,6 +167,7 @@ impl World {
                     Excuse::first([
                         (took_over, Excuse::FailedTakeOver),
                         (is_stale, Excuse::StaleRequest),
+                        (is_given_up, Excuse::MissedRelease),
                         (record.is_revised, Excuse::AdoptedLeftover),
                     ]),
                     what,

@@ -50,14 +50,18 @@ impl World {
         }
     }
 
-    /// These members vote from now on, with only the long locks that `process` has copied to them.
-    pub(super) fn note_uncopied_locks(&mut self, members: Hosts, process: usize) {
+    /// These members vote from now on, with only the long locks that `process` has copied to them. After a refill,
+    /// they may lack only those that its sources had forgotten.
+    pub(super) fn note_uncopied_locks(&mut self, members: Hosts, process: usize, is_refilled: bool) {
         let settings = self.processes[process].settings;
-        self.note_youth(settings.set);
+        if !is_refilled {
+            self.note_youth(settings.set);
+        }
 
         let grants = &self.ledger.grants;
         self.ledger.long.retain(|id| grants[*id].until == 0 || grants[*id].is_relied_on(self.now));
         let long = self.ledger.long.iter().copied().filter(|id| self.set_of(*id) == settings.set);
+        let long = long.filter(|id| !is_refilled || self.ledger.grants[*id].lapses.forgotten_by != NONE);
         for id in long.collect::<Vec<_>>() {
             let covering = self.covering(id);
             let forgetful = (members & !covering).filter(|it| self.readable_sources(it, process) & covering == NONE);
@@ -186,7 +190,9 @@ impl World {
             }
 
             let lacking = listed & !self.storing(id);
-            if grant.released.is_some() {
+            // Limit 6.9: no quorum lacks it.
+            let is_on_half = 2 * lacking.count() == listed.count();
+            if grant.released.is_some() && !is_on_half {
                 let what = format!("{:?} still has the released {grant}", Hosts::one(record.server));
                 Some((Oracle::Cleanup, key.lock, what))
             } else if grant.is_relied_on(self.now) && !grant.is_lost && self.is_on_quorum(id) && lacking != NONE {

@@ -281,7 +281,8 @@ impl Generator {
                 );
             }
             "refill_claim" => (&["marker", "claim"], &[&marker, "01", "7", "1 2 3 4", &ttl]),
-            "refill_finish" => (&["marker", "claim"], &[&marker, MARKERS[0]]),
+            "refill_finish" => (&["marker", "claim", "vector"], &[&marker, MARKERS[0], " +waited since 0.1"]),
+            "prolong" => (&["a"], &[&ttl]),
             _ => panic!("no arguments are generated for {name}"),
         };
         (words(keys), words(arguments))
@@ -323,12 +324,12 @@ impl Generator {
         let kinds: &[&str] = if key == "fence:a" {
             &["raise", "raise", "keep"]
         } else {
-            &["put", "delete", "join", "leave", "prolong", "stay"]
+            &["put", "delete", "join", "leave", "prolong", "stay", "offer", "visit"]
         };
         let (kind, ttl) = (self.random.pick(kinds), self.ttl());
         match kind {
             "raise" | "keep" => words(&[kind, "1", &ttl, &self.pick(&NUMBERS)]),
-            "put" | "delete" | "prolong" => words(&[kind, "1", &ttl, &self.token("exclusive")]),
+            "put" | "delete" | "prolong" | "offer" => words(&[kind, "1", &ttl, &self.token("exclusive")]),
             _ => {
                 let first = self.token("shared");
                 let second = self.readers.iter().find(|it| **it != first).expect("several readers");

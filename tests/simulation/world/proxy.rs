@@ -356,8 +356,9 @@ impl World {
             let _ = timeout(config.connect_timeout, settled).await;
             let _ = timeout(config.connect_timeout, starting.settled()).await;
             with(|world| world.processes[process].is_ready = true);
-            // This never ends, so the subscriptions last as long as the task.
             tokio::join!(Arc::clone(&starting).report_waits(), keeper.keep_long_locks_even(starting));
+            // The subscriptions last as long as this task.
+            std::future::pending::<()>().await;
         }));
         let proxy = Proxy { for_newcomers, ..Proxy::new(process, machine, &primaries, adopted) };
         self.processes[process].engine = Some((proxy, primaries, tasks));

@@ -90,17 +90,15 @@ async fn a_shared_lock_is_held_until_its_last_holder_leaves() {
     assert_eq!(Lock::of(&proxy.command(&rlock).await), None);
 }
 
-/// Lock libraries request a TTL of 60 s by default, which is exactly the proxy's default `max_ttl_ms`, so it must be
-/// accepted.
 #[apply(simulated)]
-async fn a_lock_can_be_requested_for_the_full_max_ttl() {
+async fn a_lock_can_be_requested_for_31_days() {
     let Front { proxy, upstream: _upstream, .. } = Front::start(Kind::any()).await;
     let key = lock();
     assert_eq!(proxy.command(&["SET", &key, "me", "NX", "PX", "60000"]).await, Value::ok());
-    assert_eq!(proxy.command(&["PEXPIRE", &key, "60000"]).await, Value::Integer(1));
-    let error = proxy.command(&["PEXPIRE", &key, "60001"]).await;
+    assert_eq!(proxy.command(&["PEXPIRE", &key, "2678400000"]).await, Value::Integer(1));
+    let error = proxy.command(&["PEXPIRE", &key, "2678400001"]).await;
     assert!(
-        matches!(&error, Value::Error(text) if text.contains("60000 milliseconds, by the proxy's max_ttl_ms")),
+        matches!(&error, Value::Error(text) if text.contains("2678400000 milliseconds, by the proxy's max_long_ttl_ms")),
         "{error:?}"
     );
 }

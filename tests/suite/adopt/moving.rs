@@ -87,7 +87,6 @@ async fn relayed_locks_are_listed_with_the_settings_that_adopt_them() {
         r"stock\[eu]-* 1 30.0 s 2 Redisson yes",
         "scripted:* 1 - 2 - unknown",
         "mutex:* 1 - 2 - no: ",
-        "max_ttl_ms: 1810000",
     ] {
         assert!(squeezed.contains(line), "{line}: {listed}");
     }

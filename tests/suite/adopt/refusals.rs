@@ -52,7 +52,7 @@ async fn each_kind_of_refusal_is_counted_and_logged_once() {
     let served = proxy.counter("adopted_commands").await;
     let not_run = error::not_run("INCR");
     let ways: [(&[&str], &str, &str); 8] = [
-        (&["SET", &key, "secret", "NX", "EX", "120"], &key, "raise `max_ttl_ms`"),
+        (&["SET", &key, "secret", "NX", "EX", "3000000"], &key, "ask for a shorter lock"),
         (&["SET", &key, "secret", "NX"], &key, "give the lock an expiry"),
         (&["SET", &key, &large, "NX", "EX", "9"], &key, "at most 4055 bytes"),
         (&["SET", &long_key, "secret", "NX", "EX", "9"], &key, "`limits.key_bytes`"),

@@ -56,13 +56,12 @@ pub(crate) mod error {
         format!("ERR invalid expire time in '{command}' command: {smallest} to {largest} milliseconds")
     }
 
-    /// The error for a ttl above `max_ttl_ms`. Its code alone would also match a limit that is not yet in force.
+    /// The default of `max_long_ttl_ms`.
+    pub(crate) const LONGEST: i64 = 2_678_400_000;
+
+    /// The error for a ttl above `max_long_ttl_ms`.
     pub(crate) fn above_max_ttl(command: &str, smallest: i64, largest: i64) -> String {
-        format!(
-            "{}; renew a shorter lock, or raise max_ttl_ms on all proxies, up to a day. All locks then pause for that \
-             long if a majority of the primaries loses its data [MAXTTL {largest}]",
-            invalid_ttl(command, smallest, largest)
-        )
+        format!("{}; take a shorter lock, and renew it [MAXTTL {largest}]", invalid_ttl(command, smallest, largest))
     }
 
     /// How the refusal of a command on an adopted lock begins.

@@ -176,7 +176,7 @@ fn next_reason(reason: &NoVoteReason) -> Option<NoVoteReason> {
             Some(next) => NoVoteReason::Quarantined(next, long),
             None => NoVoteReason::InGrace(QuarantineReason::Restarted, long),
         },
-        NoVoteReason::InGrace(..) => NoVoteReason::Young(long),
+        NoVoteReason::InGrace(..) => NoVoteReason::Young(1_000 * long),
         NoVoteReason::Young(_) => NoVoteReason::OutOfMemory,
         NoVoteReason::OutOfMemory => NoVoteReason::ReadOnly,
         NoVoteReason::ReadOnly => NoVoteReason::Loading,

@@ -2,8 +2,7 @@
 
 use support::{Fleet, Kind, Proxy, Relay, eventually, run_program};
 
-use super::{LONGEST, proxy};
-use crate::common::texts::error;
+use super::{LONGEST, options, proxy};
 use crate::common::{PROXY, counted, no_primary_holds, patient, relays, start, voters};
 
 async fn stored(fleet: &Fleet) -> Vec<String> {
@@ -43,14 +42,13 @@ async fn a_default_is_not_written_after_a_data_loss() {
     counted(&proxy, "quarantines", 1).await;
     voters(&proxy, 3).await;
     assert_eq!(stored(&fleet).await, [LONGEST; 3]);
-    let refusal = proxy.command(&["RLOCK", "job", "2001"]).await;
-    assert!(refusal.is_error_with(&error::above_max_ttl("rlock", 4, 2_000)), "{refusal:?}");
 }
 
 #[apply(simulated)]
-async fn a_request_from_before_the_first_connection_cannot_exceed_it() {
+async fn a_request_from_before_the_first_connection_is_long_if_it_exceeds_it() {
     let fleet = Fleet::start(Kind::any(), 3).await;
-    drop(proxy(&fleet, &[0, 1, 2]).await);
+    // The set has waited, and so is young.
+    drop(start(options(&fleet, &[0, 1, 2]).set("new_set", "wait")).await);
     let relays = relays(&fleet);
     relays.iter().for_each(Relay::refuse);
     let proxy = Proxy::start(PROXY, patient(relays.iter().map(Relay::address))).await;
@@ -59,6 +57,6 @@ async fn a_request_from_before_the_first_connection_cannot_exceed_it() {
     eventually(async || proxy.counter("waiters").await == 1, "the request to wait").await;
     relays.iter().for_each(Relay::accept);
     let reply = client.read_reply().await;
-    assert!(reply.is_error_with("NOQUORUM the set's max_ttl_ms is now 2000"), "{reply:?}");
+    assert!(reply.is_error_with("NOQUORUM young set"), "{reply:?}");
     no_primary_holds(&fleet, "job").await;
 }

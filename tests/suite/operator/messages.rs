@@ -263,7 +263,7 @@ async fn a_raise_of_max_ttl_is_shown_until_it_is_taken_back() {
 }
 
 #[tokio::test]
-async fn a_session_lock_is_renewed_within_a_lowered_max_ttl() {
+async fn a_session_lock_keeps_its_ttl_when_max_ttl_is_lowered_below_it() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let with = async |max_ttl_ms: u64| start(patient(fleet.addresses()).set("max_ttl_ms", max_ttl_ms)).await;
     let holding = start(patient(fleet.addresses())).await;
@@ -274,11 +274,8 @@ async fn a_session_lock_is_renewed_within_a_lowered_max_ttl() {
     lowering.wait_for_log("the primaries store a max_ttl_ms of").await;
     primaries(&lowering, &["lower-max-ttl"]).await.expect("it is accepted");
 
-    // With the previous ttl, 6 s are always left.
-    let left_ms = async || fleet[0].command(&["PTTL", "job"]).await.integer();
-    support::eventually(async || left_ms().await <= 4_000, "the longer record to run down").await;
     let renewals = holding.counter("session_renewals").await;
-    support::eventually(async || holding.counter("session_renewals").await > renewals + 3, "more renewals").await;
-    assert!((1..=4_000).contains(&left_ms().await));
+    support::eventually(async || holding.counter("session_renewals").await > renewals + 2, "more renewals").await;
+    assert!(fleet[0].pttl("job").await > 4_000);
     assert_eq!(holder.call(&["RUNLOCK", "job", &lock.token]).await, support::Value::Integer(1));
 }

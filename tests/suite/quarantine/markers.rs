@@ -94,18 +94,18 @@ async fn a_primary_of_another_set_does_not_vote_and_is_left_as_it_is() {
 }
 
 #[apply(simulated)]
-async fn no_ttl_is_longer_than_every_marker_allows() {
+async fn a_young_set_grants_no_ttl_above_that_of_any_marker() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
-    let short = start(Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 5_000)).await;
+    let short =
+        start(Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 5_000).set("new_set", "wait")).await;
     // The markers are not raised while a primary is down.
     fleet[2].kill();
     let long = Proxy::start(PROXY, Quarantine::Auto.options(fleet.addresses()).set("max_ttl_ms", 90_000)).await;
-    for (verb, arguments) in [("rlock", ["job", "5001"].as_slice()), ("rextend", &["job", "token", "5001"])] {
-        let words: Vec<&str> = [verb].iter().chain(arguments).copied().collect();
-        let expected = error::invalid_ttl(verb, 4, 5_000);
-        assert_eq!(short.command(&words).await, Value::error(error::above_max_ttl(verb, 4, 5_000)));
-        let until = "until all primaries have learnt max_ttl_ms=90000, for which all of them must be connected";
-        assert_eq!(long.command(&words).await, Value::error(format!("{expected}, {until} [MAXTTL 5000]")));
+    voters(&long, 2).await;
+    for words in [["RLOCK", "job", "90000"].as_slice(), &["REXTEND", "job", "token", "90000"]] {
+        for proxy in [&short, &long] {
+            assert!(proxy.command(words).await.is_error_with("NOQUORUM young set"), "{words:?}");
+        }
     }
     // The second proxy warns its operator at startup, and RPRIMARIES shows the limit that is in force.
     long.wait_for_log("max_ttl_ms is not in force").await;
@@ -114,7 +114,7 @@ async fn no_ttl_is_longer_than_every_marker_allows() {
     assert_eq!(shown.matches("$\"max_ttl_ms\", :5000").count(), 2, "{shown}");
     granted(&long.command(&["RLOCK", &unique_key("job"), "5000"]).await);
     fleet[2].restart().await;
-    eventually(async || !long.command(&["RLOCK", &unique_key("job"), "90000"]).await.is_error(), "a long lock").await;
+    eventually(async || !long.command(&["RLOCK", &unique_key("job"), "90000"]).await.is_error(), "the raise").await;
 }
 
 #[apply(simulated)]

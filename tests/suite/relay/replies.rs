@@ -140,7 +140,7 @@ impl Client {
                 let null = if self.is_resp3 { Value::Null } else { Value::NullBulk };
                 ask(&["REXTEND", &key, &number, LONG], Expected::This(null));
             }
-            17 => ask(&["rlock", &key, "3"], Expected::Error(error::invalid_ttl("rlock", 4, 60_000))),
+            17 => ask(&["rlock", &key, "3"], Expected::Error(error::invalid_ttl("rlock", 4, error::LONGEST))),
             _ => {
                 let Some(lock) = self.held.keys().next().cloned() else { return };
                 let token = self.held.remove(&lock).unwrap_or_default();

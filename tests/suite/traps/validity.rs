@@ -218,12 +218,12 @@ async fn ttl_without_validity_after_drift_is_refused() {
         let proxy = start(patient(nodes.iter().map(ScriptedNode::address)).set("clock_drift_factor", factor)).await;
         let mut client = proxy.connect().await;
         let too_small = (0..smallest).map(|ttl: i64| ttl.to_string());
-        for ttl in too_small.chain(["-1".into(), i64::MIN.to_string(), "60001".into(), i64::MAX.to_string()]) {
+        for ttl in too_small.chain(["-1".into(), i64::MIN.to_string(), "2678400001".into(), i64::MAX.to_string()]) {
             for (verb, command) in [("rlock", &["RLOCK", "job"][..]), ("rextend", &["REXTEND", "job", "token"])] {
                 let refused = client.call(&[command, &[&ttl]].concat()).await;
-                let is_too_long = ttl.parse().is_ok_and(|ttl: i64| ttl > 60_000);
+                let is_too_long = ttl.parse().is_ok_and(|ttl: i64| ttl > error::LONGEST);
                 let expected = if is_too_long { error::above_max_ttl } else { error::invalid_ttl };
-                assert_eq!(refused, Value::error(expected(verb, smallest, 60_000)), "{ttl}");
+                assert_eq!(refused, Value::error(expected(verb, smallest, error::LONGEST)), "{ttl}");
             }
         }
         settled(&proxy).await;

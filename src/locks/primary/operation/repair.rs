@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use xxhash_rust::xxh64::xxh64;
-
 use super::exchange::is_script_missing;
 use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script};
 use crate::lock::{RepairStep, RepairVote, Resource, Token};
 use crate::primary::link::control::{AcquireForm, Dialect};
-use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY};
+use crate::primary::own_keys::{GUARD_PREFIX, MARKER_KEY, guard_hash};
 use crate::primary::reason::{classify, unexpected};
 use crate::primary::scripts::{REPAIR, REPAIR_MANY, REPAIR_READ, REPAIR_READ_MANY};
 use crate::primary::{NoVoteReason, Ticket};
@@ -17,10 +15,9 @@ use crate::protocol::{Answer, write_bulk};
 static GROUP: GroupScript = GroupScript::on_keys(&REPAIR_MANY, 4, 5);
 static READ_GROUP: GroupScript = GroupScript::on_records(&REPAIR_READ_MANY, 2);
 
-/// Writes the name of the guard key for `part` of a token. A collision only makes two repairs take turns.
+/// Writes the name of the guard key for `part` of a token.
 pub(super) fn write_guard(resource: &Resource, part: &[u8], out: &mut Encoder<'_>) {
-    let hash = format!("{:016x}", xxh64(part, xxh64(resource.as_bytes(), 0)));
-    write_bulk([out.prefix, GUARD_PREFIX, hash.as_bytes()], out.output);
+    write_bulk([out.prefix, GUARD_PREFIX, guard_hash(resource.as_bytes(), part).as_bytes()], out.output);
 }
 
 /// Writes a token and its kind.

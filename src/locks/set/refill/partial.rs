@@ -4,22 +4,25 @@
 //! again, and issue the next fencing token from its clocks.
 //!
 //! Only records that are proven to be locks are copied, and only to free keys, so application data does not stop a partial copy.
+//! Tombstones are copied too, and a grant whose tombstone the target has is not.
 //! A release may overtake it, so the copies that the source lacks shortly afterwards are deleted again.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::{
-    Edit, RefillError, RefillProgress, RefillScope, Refilled, Refiller, Scan, Stored, agreed, is_record, leftovers,
-    read_chunks, write_requests,
+    Edit, RefillError, RefillProgress, RefillScope, Refilled, Refiller, Scan, Stored, agreed, is_guard, is_record,
+    leftovers, read_chunks, write_requests,
 };
 use crate::backoff::Backoff;
 use crate::limits::{PARTIAL_COPY_PAUSE_LONGEST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY};
-use crate::lock::{FENCE_PREFIX, Moment, NodeId};
+use crate::lock::{FENCE_PREFIX, Moment, NodeId, Token};
 use crate::primary::MarkerState;
 use crate::primary::members::PartialCopy;
+use crate::primary::own_keys::{GUARD_PREFIX, TOMBSTONE, guard_hash};
 
 /// When failed copies are tried again.
 #[derive(Debug, Default)]
@@ -103,7 +106,9 @@ impl Copying<'_> {
 
             let mut names = set.scan(&mut scan).await?;
             let has_lost_counters = self.order.marker.state == MarkerState::Forgot;
-            names.retain(|name| is_record(name) || has_lost_counters && name.starts_with(FENCE_PREFIX));
+            names.retain(|name| {
+                is_record(name) || is_guard(name) || has_lost_counters && name.starts_with(FENCE_PREFIX)
+            });
             self.copy_page(names).await?;
         }
         Ok(())
@@ -112,6 +117,7 @@ impl Copying<'_> {
     async fn copy_page(&mut self, names: Vec<Bytes>) -> Refilled<()> {
         let Refiller { set, clock, drift, .. } = self.refiller;
         let found = self.refiller.read_all(self.order.source, &names).await?;
+        let ended = self.ended_on_target(&names, &found).await?;
         let needed = self.order.from.since(clock.now());
         let needed = needed.saturating_sub(drift.during(needed));
 
@@ -119,7 +125,9 @@ impl Copying<'_> {
         let mut locks = Vec::new();
         for (name, stored) in names.into_iter().zip(found) {
             let is_lock = is_record(&name);
-            if is_lock && !(RefillScope::Proven.is_proven(&name, &stored) && stored.left() > Some(needed)) {
+            let is_needed = stored.left() > Some(needed) && !ended.contains(&name);
+            let is_counter = name.starts_with(FENCE_PREFIX);
+            if !is_counter && !is_needed || is_lock && !RefillScope::Proven.is_proven(&name, &stored) {
                 continue;
             }
 
@@ -139,6 +147,19 @@ impl Copying<'_> {
             self.is_obstructed |= occupied.iter().any(|name| long_locks.contains(name));
         }
         Ok(())
+    }
+
+    /// Returns those of the locks `names` whose records, as `found` on the source, have a tombstone on the target.
+    async fn ended_on_target(&self, names: &[Bytes], found: &[Stored]) -> Refilled<HashSet<Bytes>> {
+        let guard = |(name, stored): (&Bytes, &Stored)| {
+            let hash = guard_hash(name, Token::grant_in(stored.text().filter(|_| is_record(name))?));
+            Some((name.clone(), Bytes::from([GUARD_PREFIX, hash.as_bytes()].concat())))
+        };
+        let (locks, guards): (Vec<Bytes>, Vec<Bytes>) = names.iter().zip(found).filter_map(guard).unzip();
+
+        let guards = self.refiller.read_all(self.refiller.set.node, &guards).await?;
+        let is_ended = |guard: &Stored| guard.text().is_some_and(|value| value == TOMBSTONE);
+        Ok(locks.into_iter().zip(guards).filter(|(_, guard)| is_ended(guard)).map(|(name, _)| name).collect())
     }
 
     /// Deletes the copies of the locks that have been released meanwhile.

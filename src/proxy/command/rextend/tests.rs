@@ -20,12 +20,12 @@ fn leftmost_error_is_reported() {
 }
 
 #[test]
-fn within_takes_up_to_a_day() {
+fn within_takes_up_to_31_days() {
     let within = |value| parse(&format!("job t 1000 WiThIn{value}")).map(|command| command.within);
-    let day = Duration::from_hours(24);
-    assert_eq!(within(" 86400000"), Ok(Some(day)));
+    let longest = Duration::from_hours(31 * 24);
+    assert_eq!(within(" 2678400000"), Ok(Some(longest)));
     assert_eq!(within(" 0"), Ok(None));
-    assert_eq!(within(" 86400001"), Err(CommandError::TimeoutRange(day)));
+    assert_eq!(within(" 2678400001"), Err(CommandError::TimeoutRange(longest)));
     assert_eq!(within(" -1"), Err(CommandError::TimeoutNegative));
     assert_eq!(within(" soon"), Err(CommandError::Timeout));
     assert_eq!(within(""), Err(CommandError::Syntax));

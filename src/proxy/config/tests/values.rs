@@ -12,6 +12,7 @@ fn number(config: &Config, path: &str) -> u128 {
     let count = match path {
         "max_ttl_ms" => return config.max_ttl.as_millis().into(),
         "max_wait_ms" => return config.max_wait.as_millis(),
+        "max_long_ttl_ms" => return config.max_long_ttl.as_millis().into(),
         "attempts" => return config.attempts.into(),
         "retry_delay_ms" => return config.retry_delay.as_millis(),
         "node_timeout_ms" => return config.node_timeout.as_millis(),

@@ -23,6 +23,7 @@ fn info_redlock_has_its_fields_in_their_order() {
     fixture.latency.record(40, fixture.now);
     let expected = format!(
         "# Redlock\nversion:{PROXY_VERSION}\nrun_id:0123456789abcdef\nuptime_in_seconds:90\nmode:lock_only\nready:1\n\
+         young_seconds:0\n\
          primaries:2\nprimaries_up:1\nprimaries_voting:1\nquorum:2\nupstream:none\n\
          connected_clients:1\nwaiting_clients:2\n\
          total_connections_received:0\nrejected_connections:0\naccept_errors:0\ntls_failures:0\n\

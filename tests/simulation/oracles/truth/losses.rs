@@ -47,6 +47,11 @@ impl World {
                 self.truth.uncovered.push(Case { at: self.now, set, members: Hosts::one(member), excuse });
             }
 
+            if loss == Loss::Failover {
+                // A proxy may stay with replaced servers, whose quarantines no oracle follows.
+                self.note_youth(set);
+            }
+
             let has_evicted_record =
                 loss == Loss::Eviction && self.stored(server, set, "redlock-proxy:members").is_none();
             self.truth.sets[set].is_contested[member] |= has_evicted_record;

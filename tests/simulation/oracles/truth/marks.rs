@@ -132,7 +132,7 @@ impl World {
             set.listed_at = self.now;
         }
         if let Some(writer) = writer.filter(|_| is_removal) {
-            self.note_uncopied_locks(listed, writer.process);
+            self.note_uncopied_locks(listed, writer.process, false);
         }
     }
 
@@ -204,13 +204,11 @@ impl World {
                 (_, "refill_finish") => "refills",
                 _ => "quarantines that ended",
             });
-            let has_waited = member.standing != Standing::Intact && writer.step != "refill_finish";
+            let has_copies = member.standing == Standing::Intact || writer.step == "refill_finish";
             member.standing = Standing::Sound;
             member.recovered_at = self.now;
             self.note_lost_counters(index, writer.process);
-            if has_waited {
-                self.note_uncopied_locks(Hosts::one(index), writer.process);
-            }
+            self.note_uncopied_locks(Hosts::one(index), writer.process, has_copies);
         }
     }
 

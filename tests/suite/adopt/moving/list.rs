@@ -34,11 +34,7 @@ async fn only_keys_that_were_used_as_locks_are_suggested() {
     assert_eq!(suggested(&proxy).await, ["*_lock", "import:*", "mutex:*", "order:*", "own-lock:*", "task:*"]);
     let listed = list(&proxy).await;
     let (_, doubtful) = listed.split_once("# Doubtful").expect("a section");
-    assert!(doubtful.contains("# - \"session:*\"") && !listed.contains("\nmax_ttl_ms"), "{listed}");
-
-    run(&proxy, "SET import:2 me NX EX 3600").await;
-    let listed = list(&proxy).await;
-    assert!(listed.contains("# For \"import:*\". The price: no lock at all is granted for 60 min"), "{listed}");
+    assert!(doubtful.contains("# - \"session:*\""), "{listed}");
 }
 
 #[tokio::test]
@@ -110,7 +106,7 @@ async fn what_adoption_would_refuse_is_shown_for_a_pending_pattern() {
         let is_shown = listed.lines().any(|line| line.starts_with(pattern) && line.contains(verdict));
         assert!(is_shown, "{pattern}: {listed}");
     }
-    assert!(listed.contains("max_ttl_ms: 610000"), "{listed}");
+    assert!(!listed.contains("max_ttl_ms"), "{listed}");
     assert_eq!(proxy.counter("adopted_refused").await, 0);
 }
 
