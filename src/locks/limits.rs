@@ -213,6 +213,8 @@ pub const ATTEMPTS_DEFAULT: u64 = 3;
 
 /// The longest pause before a partial copy, or the evening out of long locks, is tried again.
 pub const PARTIAL_COPY_PAUSE_LONGEST: Duration = Duration::from_secs(600);
+/// A record with more time left is evened out, and can be broken as a leftover, even if `max_ttl_ms` is larger.
+pub const LASTING_RECORD: Duration = Duration::from_secs(300);
 /// How long after a member's return the long locks are evened out.
 pub const EVENING_DELAY: Duration = Duration::from_secs(2);
 /// The shortest pause between periodic rehearsals of a restart.

@@ -36,7 +36,7 @@ fn times() -> Vec<Row> {
     }
     for number in ["3", "1", "0", "-1", "-9223372036854775808", "2678400001", "9223372036854775807"] {
         for (name, line) in [("rlock", format!("RLOCK k {number}")), ("rextend", format!("REXTEND k t {number}"))] {
-            let refusal = if number.starts_with(['6', '9']) { error::above_max_ttl } else { error::invalid_ttl };
+            let refusal = if number.starts_with(['2', '9']) { error::above_max_ttl } else { error::invalid_ttl };
             rows.push(row(&line, &refusal(name, 4, error::LONGEST)));
         }
     }

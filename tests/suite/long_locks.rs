@@ -156,7 +156,7 @@ async fn ending_the_pause_keeps_the_survivors_locks() {
     let tokens = take_all(&proxy).await;
 
     lose(&mut fleet[..2], &proxy).await;
-    eventually(async || fleet.holding("redlock-proxy:members").await == 3, "the markers").await;
+    proxy.wait_for_log("not refilled").await;
     begin_now(&proxy).await;
     voters(&proxy, 3).await;
     fleet[2].kill();
@@ -169,6 +169,9 @@ async fn a_set_of_the_previous_release_is_young_until_its_wait_is_ended() {
     let older = Proxy::start(former(), options(&fleet.addresses())).await;
     voters(&older, 3).await;
     let token = granted(&older.command(&["RLOCK", "held", "60000"]).await).token;
+    // That release stores no age. This matters only where the current binary stands in for it.
+    join_all(fleet.iter().map(|server| server.del("redlock-proxy:incarnations"))).await;
+
     let proxy = start(options(&fleet.addresses())).await;
     let refusal = proxy.command(&["RLOCK", "job", DAY]).await;
     assert!(refusal.is_error_with("NOQUORUM young set"), "{refusal:?}");

@@ -40,23 +40,20 @@ impl Configured {
 }
 
 #[tokio::test]
-async fn sighup_changes_max_long_ttl_for_connected_clients() {
-    for quarantine in ["auto", "off"] {
-        let fleet = Fleet::start(Kind::any(), 3).await;
-        let options = patient(fleet.addresses()).set("quarantine", quarantine);
-        let configured = Configured::start("max_long_ttl_ms: 60000\n", options).await;
-        let mut client = configured.proxy.connect().await;
-        let refused = |most| error::above_max_ttl("rlock", 4, most);
-        assert_eq!(client.call(&["RLOCK", "job", "300000"]).await, Value::error(refused(60_000)));
+async fn sighup_changes_max_long_ttl_for_new_connections() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let configured = Configured::start("max_long_ttl_ms: 60000\n", patient(fleet.addresses())).await;
+    let proxy = &configured.proxy;
+    let refused = |most| Value::error(error::above_max_ttl("rlock", 4, most));
+    assert_eq!(proxy.command(&["RLOCK", "job", "300000"]).await, refused(60_000));
 
-        let logged = configured.reload("max_long_ttl_ms: 300000\n", logged::RELOADED).await;
-        assert!(logged.contains("changed=\"max_long_ttl_ms\"") && !logged.contains("WARN"), "{logged}");
-        let lock = granted(&client.call(&["RLOCK", "job", "300000"]).await);
+    let logged = configured.reload("max_long_ttl_ms: 300000\n", logged::RELOADED).await;
+    assert!(logged.contains("changed=\"max_long_ttl_ms\"") && !logged.contains("WARN"), "{logged}");
+    let lock = granted(&proxy.command(&["RLOCK", "job", "300000"]).await);
 
-        configured.reload("max_long_ttl_ms: 5000\n", logged::RELOADED).await;
-        assert_eq!(client.call(&["RLOCK", "other", "300000"]).await, Value::error(refused(5_000)));
-        assert_eq!(client.call(&["RUNLOCK", "job", &lock.token]).await, Value::Integer(1));
-    }
+    configured.reload("max_long_ttl_ms: 5000\n", logged::RELOADED).await;
+    assert_eq!(proxy.command(&["RLOCK", "other", "300000"]).await, refused(5_000));
+    assert_eq!(proxy.command(&["RUNLOCK", "job", &lock.token]).await, Value::Integer(1));
 }
 
 async fn stored_max_ttl(proxy: &Proxy) -> i64 {

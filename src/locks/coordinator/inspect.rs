@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 
 use super::reads::IsEnough;
 use super::{ClientPresence, Coordinator, NoQuorum};
+use crate::limits::LASTING_RECORD;
 use crate::lock::{
     Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Permits, Quorum, Readers, ReadersVote,
     Resource, Sharer, Token,
@@ -163,7 +164,7 @@ impl Coordinator {
         }
 
         // A short record may be an attempt's, and expires soon anyway.
-        let short = self.longest_short_record();
+        let short = self.longest_short_record().min(LASTING_RECORD);
         let mut records = inspect.lasting(short);
         records.retain(|(record, _)| is_proxy_token(record) && inspect.is_obstructed_for(short, NodeSet::EMPTY));
         records
@@ -184,7 +185,7 @@ impl Coordinator {
 
         let any_member = Quorum::majority(1).filter(|_| voters == Voters::All);
         let readers = Readers::of(&lists, any_member.unwrap_or(quorum));
-        let short = self.longest_short_record();
+        let short = self.longest_short_record().min(LASTING_RECORD);
         let silent =
             quorum.nodes().zip(&lists).filter(|(_, list)| **list == ReadersVote::Unknown).map(|(node, _)| node);
         let shows_leftovers = readers.count == 0 && inspect.is_obstructed_for(short, silent.collect());

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh64::xxh64;
 
 use super::scope::token_digits;
-use crate::limits::REPAIRS;
+use crate::limits::{LASTING_RECORD, REPAIRS};
 use crate::lock::stray::{has_missed_extension, outlasts_lock};
 use crate::lock::{AdoptedRecord, NodeId, NodeSet, Resource, Token};
 
@@ -39,7 +39,7 @@ struct Seen {
     with_data: NodeSet,
     /// For each key, the voters on which it has no expiry.
     lasting: BTreeMap<Bytes, NodeSet>,
-    /// The uneven keys that outlast a quarantine on some voter.
+    /// The uneven keys that outlast a quarantine, or several minutes, on some voter.
     long: HashSet<Bytes>,
 }
 
@@ -96,7 +96,7 @@ impl Census {
         let (&[shortest, .., longest], Some(&middle)) = (&lefts[..], lefts.get(lefts.len() / 2)) else { return };
         let is_uneven = outlasts_lock(longest, middle) || has_missed_extension(shortest, middle, quarantine);
         if is_uneven && !AdoptedRecord::marks_release(record) {
-            if longest > quarantine {
+            if longest > quarantine.min(LASTING_RECORD) {
                 self.note_long(key);
             }
             let outlasting = &mut self.seen.lock().outlasting;

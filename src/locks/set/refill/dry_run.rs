@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::{Census, RefillError, Refilled, Refiller, Scan, Stored, is_proxy_token, read_chunks, refuse_inner_sets};
-use crate::limits::{RECORD_MS, REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
+use crate::limits::{LASTING_RECORD, RECORD_MS, REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
 use crate::lock::{NodeId, PERMIT_PREFIX, RESERVED_PREFIX};
 
 /// The `PTTL` of a key without an expiry.
@@ -34,7 +34,9 @@ impl Refiller {
                 match u64::try_from(ttl_ms) {
                     _ if ttl_ms == NO_EXPIRY => census.note_lasting(node, name),
                     Ok(ttl_ms) if ttl_ms > RECORD_MS => census.note_data(node),
-                    Ok(ttl_ms) if Duration::from_millis(ttl_ms) > quarantine => census.note_long(name),
+                    Ok(ttl_ms) if Duration::from_millis(ttl_ms) > quarantine.min(LASTING_RECORD) => {
+                        census.note_long(name)
+                    }
                     _ => {}
                 }
             }

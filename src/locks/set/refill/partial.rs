@@ -53,6 +53,7 @@ impl Refiller {
             self.set.read_without_vote(order.reads_any_source.then_some(order.source));
             let copied = Box::pin(copying.run()).await;
             self.set.read_without_vote(None);
+            self.set.log_partial_copy(order.source);
             self.set.release_claim(&order.marker).await;
 
             if !matches!(copied, Err(RefillError::Changed | RefillError::Claimed(_))) {

@@ -656,6 +656,16 @@ impl RefillWire {
         Ok(())
     }
 
+    /// Logs what a partial copy from `source` has written, if anything.
+    pub(super) fn log_partial_copy(&self, source: NodeId) {
+        let mut session = self.session();
+        let (written, deleted) = (std::mem::take(&mut session.written), std::mem::take(&mut session.deleted));
+        if written + deleted > 0 {
+            let (primary, source) = (self.address(self.node), self.address(source));
+            tracing::info!(target: LOG_TARGET, %primary, %source, written, deleted, "copied the locks and counters of one member");
+        }
+    }
+
     /// Sets the refill status that operators see for the target; `None` if it needs no refill.
     pub(crate) fn show(&self, status: Option<RefillStatus>) {
         // A new set has no locks to copy.
