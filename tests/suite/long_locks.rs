@@ -247,6 +247,20 @@ async fn leftovers_are_listed_and_broken_only_if_they_block_their_lock() {
     breaks("silent").await;
 }
 
+#[apply(simulated)]
+async fn a_record_of_a_shortened_lock_forbids_a_restart() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy =
+        start(options(&fleet.addresses()[..3]).set("upstream", fleet[3].address()).set("adopt", "lock:*")).await;
+    assert_eq!(proxy.command(&["SET", "lock:x", "me", "NX", "PX", "600000"]).await, Value::ok());
+    settled(&proxy).await;
+    assert_eq!(proxy.command(&["RPRIMARIES", "CHECK"]).await.items(), []);
+
+    fleet[2].command(&["PEXPIRE", "lock:x", DAY]).await;
+    let obstacles = format!("{:?}", proxy.command(&["RPRIMARIES", "CHECK"]).await);
+    assert!(obstacles.contains("outlast their locks"), "{obstacles}");
+}
+
 #[tokio::test]
 async fn a_counter_a_shadow_and_a_tombstone_outlast_their_locks() {
     let fleet = Fleet::start(Kind::any(), 4).await;
@@ -260,6 +274,9 @@ async fn a_counter_a_shadow_and_a_tombstone_outlast_their_locks() {
     proxy.command(&["REXTEND", "job", &token, MONTH]).await.integer();
     settled(&proxy).await;
     eventually(outlasts, "the counter to be kept").await;
+    assert!(proxy.command(&["RLOCK", "job", "1000", "FENCE"]).await.is_null());
+    settled(&proxy).await;
+    assert!(outlasts().await);
 
     assert_eq!(proxy.command(&["SET", "lock:x", "me", "NX", "PX", HOUR]).await, Value::ok());
     assert_eq!(proxy.command(&["PEXPIRE", "lock:x", DAY]).await, Value::Integer(1));

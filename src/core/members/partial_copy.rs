@@ -4,8 +4,8 @@
 //!   member that answers. It does not vote before that. If an operator ends the wait, it gets all locks from all that answer.
 //! - A sound member gets the long locks of the others if it is not [complete](super::age), or if they are older.
 //!
-//! A partial copy replaces and deletes no record of the target, so that may vote or be in its grace period meanwhile. One that
-//! fails keeps no member from voting, but that member stays young and incomplete.
+//! A partial copy never opens a lock on the target, so that may vote or be in its grace period meanwhile. One that fails at the
+//! end of a quarantine keeps no member from voting, but that member stays young and incomplete.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::age::{Age, nth_oldest};
 use super::peer::KnownPrimary;
 use super::standing::Standing;
-use super::{Epoch, Marker, Members, Membership, RefillKind};
+use super::{Epoch, Marker, MarkerState, Members, Membership, RefillKind};
 use crate::limits::{MARKING_RETRY_DELAY, PRIMARIES};
 use crate::lock::{Moment, NodeId, NodeSet};
 
@@ -29,6 +29,8 @@ pub struct PartialCopy {
     pub quarantine: Duration,
     /// Whether the source is read although it does not vote.
     pub reads_any_source: bool,
+    /// Whether the source has lost nothing and the target has, so that the target's record of a lock may be an old snapshot's.
+    pub is_source_newer: bool,
     /// Whether the target's vote waits for it.
     pub is_urgent: bool,
     pub ordered_at: Moment,
@@ -86,12 +88,15 @@ impl Membership {
             _ => self.quarantine_left(peer, now),
         };
 
+        let has_lost_nothing =
+            |source: NodeId| matches!(self.peers[source.index()].standing, Standing::Sound(_) | Standing::Intact(_));
         let order = |source: NodeId| PartialCopy {
             marker: marker.clone(),
             source,
             from: now.after(left),
             quarantine: self.quarantine(),
             reads_any_source: !self.is_sound_source(&self.peers[source.index()], now),
+            is_source_newer: marker.state == MarkerState::Forgot && has_lost_nothing(source),
             is_urgent: is_over && !peer.has_failed(source),
             age: self.peers[source.index()].age(),
             ordered_at: now,
@@ -108,7 +113,9 @@ impl Membership {
 
         match from {
             Some(from) => copies.made[copy.source.index()] = Some(Copied { from, age: copy.age, at: copy.ordered_at }),
-            None => copies.failed.insert(copy.source),
+            None if copy.is_urgent || copy.marker.state == MarkerState::Sound => copies.failed.insert(copy.source),
+            // It gets another try when the quarantine ends.
+            None => {}
         }
         self.has_changed = true;
     }

@@ -2,9 +2,9 @@
 
 use super::{HOLDER, ONCE, SESSION, expect, rival, without};
 use crate::clients::{Client, Ending, Kind};
-use crate::hosts::{A, ABC, B, C, D, Hosts, MASTERS, P0, P1, PROXIES};
+use crate::hosts::{A, ABC, B, C, D, Hosts, MASTERS, NONE, P0, P1, PROXIES};
 use crate::oracles::{Key, Oracle, Request};
-use crate::schedule::Event::{self, Alone, BeginNow, ChangeMembers, Isolate, Night, Run, Step, Stop};
+use crate::schedule::Event::{self, Alone, BeginNow, Call, ChangeMembers, Isolate, Night, Run, Step, Stop};
 use crate::schedule::How::{Clean, Crash, Wipe};
 use crate::schedule::{DAY, HOUR, Ms, Schedule};
 use crate::server::Disk;
@@ -67,6 +67,25 @@ fn ending_the_pause_keeps_the_locks_of_the_survivor() {
             let events =
                 [(0, Run(holder)), (2_000, Stop(A | B, Wipe, 100)), (8_000, BeginNow(P0)), asks(15_000, 1, DAY)];
             expect(&Schedule::new(20_000, events), |world| is_kept(world) && world.granted_at(1).is_some());
+        }
+    }
+}
+
+#[test]
+fn the_survivors_lock_replaces_a_released_one_from_old_snapshots() {
+    for (kind, stale_ttl) in KINDS.into_iter().flat_map(|kind| [(kind, 50_000), (kind, 90_000)]) {
+        for ends_pause in [false, true] {
+            let stale = Client { ttl: stale_ttl, is_long: true, hold: (1_000, 1_000), ..ONCE };
+            let events = [
+                (0, Run(stale)),
+                (500, Call(ABC, "BGSAVE")),
+                (3_000, Run(Client { kind, ..FREEZE })),
+                (7_000, Stop(A | B, Crash, 100)),
+                (12_000, BeginNow(if ends_pause { P0 } else { NONE })),
+                rival(95_000),
+            ];
+            let schedule = Schedule::new(96_000, events).with(|it| it.disks.fill(Disk::Shutdown));
+            expect(&schedule, |world| world.granted_at(2).is_none() && world.excused(Oracle::Exclusion) == 0);
         }
     }
 }

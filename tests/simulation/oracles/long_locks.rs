@@ -146,12 +146,17 @@ impl World {
         if let Reply::Error(error) = &request.reply
             && error.contains("young set")
         {
-            let excuse = self.may_be_too_young(request).then_some(Excuse::YoungSet);
+            // A proxy knows the ages as of its last probe.
+            let was_frozen = self.processes[request.process].has_failed(request.asked.saturating_sub(2_000), self.now);
+            let excuse = Excuse::first([
+                (self.may_be_too_young(request), Excuse::YoungSet),
+                (was_frozen, Excuse::OwnProxyFailed),
+            ]);
             self.judge(Oracle::Pauses, Some(request.client.lock), excuse, format!("request {id} gets {error}"));
         }
     }
 
-    fn has_long_locks(&self, set: usize) -> bool {
+    pub(super) fn has_long_locks(&self, set: usize) -> bool {
         self.ledger.requests.iter().any(|it| it.client.is_long && self.processes[it.process].settings.set == set)
     }
 

@@ -33,13 +33,19 @@ pub(crate) async fn conclude() {
 
     long_locks::await_evening(&recovered).await;
     with(|world| world.has_recovered = true);
-    for set in recovered {
+    for &set in &recovered {
         clients_end().await;
         long_locks::free_all(set).await;
         take_every_lock(set).await;
     }
     if !clients_end().await {
-        with(|world| world.judge(Oracle::Recovery, None, None, "a client still waits for a reply"));
+        with(|world| {
+            // A renewal is retried for as long as its lock is valid.
+            let mut stuck =
+                (0..world.truth.sets.len()).filter(|set| !recovered.contains(set) && world.has_long_locks(*set));
+            let excuse = stuck.find_map(|set| world.grounds_for_staying_stuck(set));
+            world.judge(Oracle::Recovery, None, excuse, "a client still waits for a reply");
+        });
     }
     with(World::check_nulls);
     with(World::check_progress);

@@ -31,6 +31,18 @@ async fn ttl_ms(proxy: &Proxy, key: &str) -> i64 {
 }
 
 #[tokio::test]
+async fn a_refused_take_over_leaves_its_owners_lock_alone() {
+    let rig = rig().await;
+    let key = unique_key("kept");
+    let lock =
+        async |ttl| ran(&rig.proxy.address(), &["lock", &key, "--owner", "me", "--take-over", "--ttl", ttl]).await;
+
+    let token = quietly(&lock("1h").await);
+    assert_eq!(lock("32d").await.status, Some(64));
+    assert_eq!(rig.proxy.command(&["RUNLOCK", &key, &token]).await, Value::Integer(1));
+}
+
+#[tokio::test]
 async fn every_subcommand_takes_31_days() {
     let rig = rig().await;
     let (address, primaries) = (rig.proxy.address(), rig.fleet.addresses().join(","));

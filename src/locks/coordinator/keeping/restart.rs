@@ -174,12 +174,16 @@ impl Uneven {
         }
     }
 
-    /// Whether the record is a stray, or outlasts its short lock by more than a copy does. Nobody could wait for a long one.
+    /// Whether the record is a stray, or outlasts its short lock by more than a copy does. Nobody could wait for every long lock
+    /// whose records drift apart. But if an adopted one was shortened, a refill would bring its previous ttl back.
     fn is_leftover(&self, found: &RepairTally) -> bool {
         let coordinator = &self.lock.coordinator;
         let of_copies = COPIES * coordinator.rules.bounds().drift.during(coordinator.longest_short_record());
         let lefts = found.longest().zip(found.stray_in());
-        let lefts = lefts.filter(|(_, lock_left)| *lock_left <= coordinator.longest_short_record());
+        let short = coordinator.longest_short_record();
+        let is_adopted = Token::value_in(self.lock.token.as_bytes()).is_some();
+        let was_shortened = |longest, lock_left| is_adopted && has_missed_extension(lock_left, longest, short);
+        let lefts = lefts.filter(|(longest, lock_left)| *lock_left <= short || was_shortened(*longest, *lock_left));
         lefts.is_some_and(|(longest, lock_left)| lock_left.is_zero() || outlasts_lock(longest, lock_left + of_copies))
     }
 

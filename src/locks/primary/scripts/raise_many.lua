@@ -9,7 +9,9 @@ for i = 1, #KEYS do
   local before, number, ttl = results[i], ARGV[2 * i - 1], ARGV[2 * i]
   local value = before and #before < 20 and tonumber(before)
   if value then
-    if value < tonumber(number) then redis.call('set', KEYS[i], number, 'px', ttl) end
+    if value < tonumber(number) then
+      redis.call('set', KEYS[i], number, 'px', string.format('%d', math.max(ttl, redis.call('pttl', KEYS[i]))))
+    end
   -- MGET reports a key of another type as absent, which NX detects.
   elseif before or not redis.call('set', KEYS[i], number, 'px', ttl, 'nx') then
     results[i] = 'no number'

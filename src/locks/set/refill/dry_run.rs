@@ -35,7 +35,7 @@ impl Refiller {
                     _ if ttl_ms == NO_EXPIRY => census.note_lasting(node, name),
                     Ok(ttl_ms) if ttl_ms > RECORD_MS => census.note_data(node),
                     Ok(ttl_ms) if Duration::from_millis(ttl_ms) > quarantine.min(LASTING_RECORD) => {
-                        census.note_long(name)
+                        census.note_long(name);
                     }
                     _ => {}
                 }

@@ -3,9 +3,12 @@
 //! After the loss of a majority, the survivors may have the only copies of either. A quorum without them would grant such a lock
 //! again, and issue the next fencing token from its clocks.
 //!
-//! Only records that are proven to be locks are copied, and only to free keys, so application data does not stop a partial copy.
-//! Tombstones are copied too, and a grant whose tombstone the target has is not.
-//! A release may overtake it, so the copies that the source lacks shortly afterwards are deleted again.
+//! Only records that are proven to be locks are copied, so application data does not stop a partial copy. They go only to free
+//! keys, unless the target's record may be an old snapshot's. Tombstones are copied too, and a grant whose tombstone the target
+//! has is not.
+//!
+//! A release may overtake a copy, so the copies that the source lacks shortly afterwards are deleted again. A target that votes
+//! may itself be a source meanwhile. It therefore gets only records that it lacks, and that have stayed for longer than that.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -24,6 +27,9 @@ use crate::primary::MarkerState;
 use crate::primary::members::PartialCopy;
 use crate::primary::own_keys::{GUARD_PREFIX, TOMBSTONE, guard_hash};
 
+/// Expiries that are this close stem from the same request. A long lock's validity allows for that much.
+const SAME_EXPIRY_MS: u64 = 1_000;
+
 /// When failed copies are tried again.
 #[derive(Debug, Default)]
 pub(super) struct Retries(Option<(Moment, Backoff)>);
@@ -36,6 +42,13 @@ struct Copying<'a> {
     written: Vec<(Bytes, Stored)>,
     /// Whether another record has kept a long lock off the target.
     is_obstructed: bool,
+}
+
+/// One key, as the target and the source have it.
+struct Key {
+    name: Bytes,
+    own: Stored,
+    found: Stored,
 }
 
 impl Refiller {
@@ -116,38 +129,91 @@ impl Copying<'_> {
     }
 
     async fn copy_page(&mut self, names: Vec<Bytes>) -> Refilled<()> {
+        let target_votes = self.order.marker.state == MarkerState::Sound;
+        let mut keys = self.needed_keys(names).await?;
+        if target_votes {
+            keys = self.lacking_and_lasting(keys).await?;
+        }
+
+        let edits: Vec<(Bytes, Edit)> = keys.iter().flat_map(|key| self.edits(key)).collect();
+        keys.retain(|key| is_record(&key.name));
+        let long_locks: HashSet<Bytes> = keys.iter().filter(|it| self.is_long(it)).map(|it| it.name.clone()).collect();
+        self.written.extend(keys.into_iter().map(|key| (Bytes::copy_from_slice(&key.name), key.found)));
+        for request in write_requests(&edits) {
+            let occupied = self.refiller.set.write(&self.order.marker, RefillScope::Proven, request).await?;
+            self.is_obstructed |= occupied.iter().any(|name| long_locks.contains(name));
+        }
+
+        if target_votes { self.sweep().await } else { Ok(()) }
+    }
+
+    /// Reads these keys, and returns the counters, and the locks and tombstones that last for long enough to matter.
+    async fn needed_keys(&self, names: Vec<Bytes>) -> Refilled<Vec<Key>> {
         let Refiller { set, clock, drift, .. } = self.refiller;
+        // The target goes first, so that a release in between does not look like a lack.
+        let own = self.refiller.read_all(set.node, &names).await?;
         let found = self.refiller.read_all(self.order.source, &names).await?;
         let ended = self.ended_on_target(&names, &found).await?;
         let needed = self.order.from.since(clock.now());
         let needed = needed.saturating_sub(drift.during(needed));
 
-        let mut edits = Vec::new();
-        let mut locks = Vec::new();
-        for (name, stored) in names.into_iter().zip(found) {
-            let is_lock = is_record(&name);
-            let is_needed = stored.left() > Some(needed) && !ended.contains(&name);
-            let is_counter = name.starts_with(FENCE_PREFIX);
-            if !is_counter && !is_needed || is_lock && !RefillScope::Proven.is_proven(&name, &stored) {
-                continue;
+        let mut keys = Vec::new();
+        for ((name, own), mut found) in names.into_iter().zip(own).zip(found) {
+            let is_foreign = is_record(&name) && !RefillScope::Proven.is_proven(&name, &found);
+            let is_needed = found.left() > Some(needed) && !is_foreign && !ended.contains(&name);
+            if let Stored::Set(readers, _) = &mut found {
+                readers.retain(|(_, left_ms)| Duration::from_millis(*left_ms) > needed);
             }
-
-            let copies =
-                agreed(&name, std::slice::from_ref(&stored), self.order.quarantine, *drift).unwrap_or_default();
-            edits.extend(copies.into_iter().map(|edit| (name.clone(), edit.sparing())));
-            if is_lock {
-                locks.push((Bytes::copy_from_slice(&name), stored));
+            if is_needed || name.starts_with(FENCE_PREFIX) {
+                keys.push(Key { name, own, found });
             }
         }
+        Ok(keys)
+    }
 
-        let is_long = |stored: &Stored| stored.left() > Some(self.order.quarantine);
-        let long_locks: Vec<Bytes> = locks.iter().filter(|it| is_long(&it.1)).map(|it| it.0.clone()).collect();
-        self.written.extend(locks);
-        for request in write_requests(&edits) {
-            let occupied = set.write(&self.order.marker, RefillScope::Proven, request).await?;
-            self.is_obstructed |= occupied.iter().any(|name| long_locks.contains(name));
+    /// Keeps the records that the target lacks, and that the source still has when any overtaken copy is gone.
+    async fn lacking_and_lasting(&self, mut keys: Vec<Key>) -> Refilled<Vec<Key>> {
+        keys.retain_mut(|Key { own, found, .. }| {
+            found.retain(|record, left_ms| own.left_of(record).is_none_or(|own_ms| own_ms + SAME_EXPIRY_MS < left_ms))
+        });
+        if keys.is_empty() {
+            return Ok(keys);
         }
-        Ok(())
+
+        sleep(3 * REFILL_SWEEP_DELAY).await;
+        let names: Vec<Bytes> = keys.iter().map(|key| key.name.clone()).collect();
+        let later = self.refiller.read_all(self.order.source, &names).await?;
+        let confirm = |(key, mut later): (Key, Stored)| {
+            later.retain(|record, _| key.found.left_of(record).is_some()).then_some(Key { found: later, ..key })
+        };
+        Ok(keys.into_iter().zip(later).filter_map(confirm).collect())
+    }
+
+    fn is_long(&self, key: &Key) -> bool {
+        key.found.left() > Some(self.order.quarantine)
+    }
+
+    fn edits(&self, key: &Key) -> Vec<(Bytes, Edit)> {
+        let Key { name, own, found } = key;
+        let is_lock = is_record(name) && RefillScope::Proven.is_proven(name, own);
+        let replaces = self.order.is_source_newer && is_lock && self.is_long(key);
+
+        // Nothing proves that the replaced record is outdated, so the key stays closed for its time too.
+        let replaced_ms = match (own, found) {
+            (Stored::Text(own, _), Stored::Text(found, _)) if Token::grant_in(own) == Token::grant_in(found) => 0,
+            (Stored::Text(_, left_ms), _) | (Stored::Set(_, left_ms), Stored::Text(..)) => *left_ms,
+            _ => 0,
+        };
+
+        let copies = agreed(name, std::slice::from_ref(found), self.order.quarantine, self.refiller.drift);
+        let edit = |edit| match edit {
+            Edit::Put(value, life_ms) if replaces => Edit::Put(value, life_ms.max(replaced_ms)),
+            Edit::PutReader(token, life_ms) if replaces => Edit::PutReader(token, life_ms.max(replaced_ms)),
+            Edit::Put(value, life_ms) => Edit::Offer(value, life_ms),
+            Edit::PutReader(token, life_ms) => Edit::OfferReader(token, life_ms),
+            other => other,
+        };
+        copies.into_iter().flatten().map(|copy| (name.clone(), edit(copy))).collect()
     }
 
     /// Returns those of the locks `names` whose records, as `found` on the source, have a tombstone on the target.
@@ -164,13 +230,14 @@ impl Copying<'_> {
     }
 
     /// Deletes the copies of the locks that have been released meanwhile.
-    async fn sweep(&self) -> Refilled<()> {
-        if self.written.is_empty() {
+    async fn sweep(&mut self) -> Refilled<()> {
+        let written = std::mem::take(&mut self.written);
+        if written.is_empty() {
             return Ok(());
         }
         sleep(REFILL_SWEEP_DELAY).await;
 
-        for copies in self.written.chunks(REFILL_SCAN_BATCH) {
+        for copies in written.chunks(REFILL_SCAN_BATCH) {
             let names: Vec<Bytes> = copies.iter().map(|(name, _)| name.clone()).collect();
             let found = self.refiller.read_all(self.order.source, &names).await?;
 
@@ -196,15 +263,25 @@ impl Stored {
             Self::Nothing | Self::Data | Self::Other(_) => None,
         }
     }
-}
 
-impl Edit {
-    /// Returns the form of this edit that replaces no other record.
-    fn sparing(self) -> Self {
+    /// Returns the time left of the same grant as `record`, in milliseconds, if the key has it.
+    fn left_of(&self, record: &[u8]) -> Option<u64> {
         match self {
-            Self::Put(value, life_ms) => Self::Offer(value, life_ms),
-            Self::PutReader(token, life_ms) => Self::OfferReader(token, life_ms),
-            other => other,
+            Self::Text(own, left_ms) => (Token::grant_in(own) == Token::grant_in(record)).then_some(*left_ms),
+            Self::Set(readers, _) => readers.iter().find(|(token, _)| token == record).map(|(_, left_ms)| *left_ms),
+            Self::Nothing | Self::Data | Self::Other(_) => None,
+        }
+    }
+
+    /// Keeps the readers that `is_kept` accepts, given a record and its time left. Returns whether any record is accepted.
+    fn retain(&mut self, is_kept: impl Fn(&[u8], u64) -> bool) -> bool {
+        match self {
+            Self::Text(record, left_ms) => is_kept(record, *left_ms),
+            Self::Set(readers, _) => {
+                readers.retain(|(token, left_ms)| is_kept(token, *left_ms));
+                !readers.is_empty()
+            }
+            Self::Nothing | Self::Data | Self::Other(_) => false,
         }
     }
 }

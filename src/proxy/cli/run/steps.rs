@@ -123,7 +123,9 @@ pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
                 "--owner is empty (is a variable unset?): --take-over needs a unique name".to_owned(),
             ));
         }
-        let times = JobTimes { ttl: FIRST_TTL.min(*ttl), grace: Duration::ZERO, limit: None };
+        // If the extension failed, the release would also end the lock that was taken over.
+        let first_ttl = if *take_over { *ttl } else { FIRST_TTL.min(*ttl) };
+        let times = JobTimes { ttl: first_ttl, grace: Duration::ZERO, limit: None };
         let request =
             Request { key, times, options, takes_over: *take_over, names_holder: true, is_direct: source.is_direct() };
         let held = take(client, &request, |text| print_message("lock", key, &text)).await?;
@@ -131,7 +133,7 @@ pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
         let mut validity = held.holding.until().remaining();
         let (session, lock, token) = held.into_parts();
         *client = session;
-        step.unprinted.set(Some((lock.clone(), token.clone())));
+        step.unprinted.set((!*take_over).then(|| (lock.clone(), token.clone())));
 
         if *ttl > times.ttl {
             validity = validity_in(&extend_fully(client, &lock, &token, *ttl).await?)?.ok_or_else(|| {
