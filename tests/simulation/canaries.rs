@@ -270,7 +270,7 @@ impl Canary {
                 ("if kind == 'raise' then", "if kind == 'raise' then key = key .. ':lost'")
             }
             (Self::NoPartialCopies, "refill_write") => {
-                ("if kind == 'prolong' then", "if kind == 'offer' then return WRITTEN end if kind == 'prolong' then")
+                ("if kind == 'prolong' then", "if kind == 'offer' or kind == 'put' then return WRITTEN end if kind == 'prolong' then")
             }
             (Self::RefillMakesOld, "refill_finish") => ("ARGV[3])", "ARGV[3]:gsub('since %d+', 'since 0'):sub(1))"),
             (Self::RecordsNotProlonged, "refill_write") => {

@@ -115,10 +115,12 @@ fn check_counts(verdicts: &[Verdict], enough: &[(&str, u64)]) {
 fn random_worlds_keep_every_guarantee() {
     let generator = |seed| {
         let is_wanted = from_environment("REDLOCK_ROUTINE").is_none_or(|only| (only != 0) == is_routine(seed));
-        is_wanted.then(|| generate(seed))
+        let is_long = |(_, event): &(_, Event)| matches!(event, Event::Run(client) if client.is_long);
+        let needs_long_locks = from_environment("REDLOCK_LONG").is_some();
+        is_wanted.then(|| generate(seed)).filter(|it| !needs_long_locks || it.events.iter().any(is_long))
     };
     let verdicts = check_worlds(generator);
-    if from_environment("REDLOCK_ROUTINE").is_some() {
+    if from_environment("REDLOCK_ROUTINE").or(from_environment("REDLOCK_LONG")).is_some() {
         return;
     }
 

@@ -2,8 +2,8 @@
 --
 -- KEYS    the key
 -- ARGV    the ttl
--- Result  1 if it was prolonged, otherwise 0
+-- Result  1
 
 local left = redis.call('pttl', KEYS[1])
-if left < 0 or left >= tonumber(ARGV[1]) then return 0 end
-return redis.call('pexpire', KEYS[1], ARGV[1])
+if left >= 0 and left < tonumber(ARGV[1]) then redis.call('pexpire', KEYS[1], ARGV[1]) end
+return 1
