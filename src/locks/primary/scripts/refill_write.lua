@@ -135,7 +135,8 @@ local function edit(key, kind, first, last)
     return found == value and redis.call('pttl', key) >= 0 and put(key, value, ttl, true) or OCCUPIED
   end
   if kind == 'visit' then
-    if found and (not is_lock(key, found, value) or is_error(redis.pcall('zscore', key, value))) then return OCCUPIED end
+    local is_other = found and (not is_lock(key, found, value) or is_error(redis.pcall('zscore', key, value)))
+    if is_other then return OCCUPIED end
     return found and readers.refuses(key, value) and OCCUPIED or edit_readers(key, 'join', found, first, last)
   end
   if not is_lock(key, found, value, kind == 'put') then return NOT_A_LOCK end
