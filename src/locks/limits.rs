@@ -211,6 +211,8 @@ pub const MEMBERS_SETTLE: Duration = Duration::from_secs(2);
 /// The default of `attempts`, which stands for no limit: a race is settled, however many attempts that takes.
 pub const ATTEMPTS_DEFAULT: u64 = 3;
 
+/// How many records a partial copy writes at once to a member that votes.
+pub const PARTIAL_COPY_BATCH: usize = 4_000;
 /// The longest pause before a partial copy, or the evening out of long locks, is tried again.
 pub const PARTIAL_COPY_PAUSE_LONGEST: Duration = Duration::from_secs(600);
 /// A record with more time left is evened out, and can be broken as a leftover, even if `max_ttl_ms` is larger.

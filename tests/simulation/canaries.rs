@@ -269,10 +269,9 @@ impl Canary {
             (Self::CountersNotCopied, "refill_write") => {
                 ("if kind == 'raise' then", "if kind == 'raise' then key = key .. ':lost'")
             }
-            (Self::NoPartialCopies, "refill_write") => (
-                "if kind == 'prolong' then",
-                "if kind == 'offer' or kind == 'put' then return WRITTEN end if kind == 'prolong' then",
-            ),
+            (Self::NoPartialCopies, "refill_write") => {
+                ("if kind == 'prolong' then", "if kind == 'offer' then return WRITTEN end if kind == 'prolong' then")
+            }
             (Self::RefillMakesOld, "refill_finish") => ("ARGV[3])", "ARGV[3]:gsub('since %d+', 'since 0'):sub(1))"),
             (Self::RecordsNotProlonged, "refill_write") => {
                 ("local ttl, value = ARGV[first],", "local ttl, value = ARGV[first] - 2000,")

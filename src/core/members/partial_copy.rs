@@ -29,8 +29,6 @@ pub struct PartialCopy {
     pub quarantine: Duration,
     /// Whether the source is read although it does not vote.
     pub reads_any_source: bool,
-    /// Whether the source has lost nothing and the target has, so that the target's record of a lock may be an old snapshot's.
-    pub is_source_newer: bool,
     /// Whether the target's vote waits for it.
     pub is_urgent: bool,
     pub ordered_at: Moment,
@@ -88,15 +86,12 @@ impl Membership {
             _ => self.quarantine_left(peer, now),
         };
 
-        let has_lost_nothing =
-            |source: NodeId| matches!(self.peers[source.index()].standing, Standing::Sound(_) | Standing::Intact(_));
         let order = |source: NodeId| PartialCopy {
             marker: marker.clone(),
             source,
             from: now.after(left),
             quarantine: self.quarantine(),
             reads_any_source: !self.is_sound_source(&self.peers[source.index()], now),
-            is_source_newer: marker.state == MarkerState::Forgot && has_lost_nothing(source),
             is_urgent: is_over && !peer.has_failed(source),
             age: self.peers[source.index()].age(),
             ordered_at: now,

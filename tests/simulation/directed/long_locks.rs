@@ -72,10 +72,11 @@ fn ending_the_pause_keeps_the_locks_of_the_survivor() {
 }
 
 #[test]
-fn the_survivors_lock_replaces_a_released_one_from_old_snapshots() {
-    for (kind, stale_ttl) in KINDS.into_iter().flat_map(|kind| [(kind, 50_000), (kind, 90_000)]) {
+fn the_survivors_lock_stays_closed_beside_a_released_one_from_old_snapshots() {
+    let stale_locks = [(Kind::Plain, 50_000), (Kind::Plain, 90_000), (Kind::Shared, 90_000)];
+    for (kind, (stale_kind, stale_ttl)) in KINDS.into_iter().flat_map(|kind| stale_locks.map(|stale| (kind, stale))) {
         for ends_pause in [false, true] {
-            let stale = Client { ttl: stale_ttl, is_long: true, hold: (1_000, 1_000), ..ONCE };
+            let stale = Client { kind: stale_kind, ttl: stale_ttl, is_long: true, hold: (1_000, 1_000), ..ONCE };
             let events = [
                 (0, Run(stale)),
                 (500, Call(ABC, "BGSAVE")),
@@ -87,6 +88,24 @@ fn the_survivors_lock_replaces_a_released_one_from_old_snapshots() {
             let schedule = Schedule::new(96_000, events).with(|it| it.disks.fill(Disk::Shutdown));
             expect(&schedule, |world| world.granted_at(2).is_none() && world.excused(Oracle::Exclusion) == 0);
         }
+    }
+}
+
+#[test]
+fn a_survivors_leftover_does_not_replace_the_lock_in_current_snapshots() {
+    for kind in [Kind::Plain, Kind::Shared, Kind::Adopted] {
+        let released = Client { kind, hold: (2_000, 2_000), ..FREEZE };
+        let events = [
+            (0, Run(released)),
+            (1_000, Isolate(C, 12_000)),
+            (4_000, Run(FREEZE)),
+            (9_000, Call(A | B, "BGSAVE")),
+            (10_000, Stop(A | B, Crash, 100)),
+            (30_000, Run(Client { kind: Kind::Shared, ..ONCE })),
+        ];
+        expect(&quick(32_000, events).with(|it| it.disks.fill(Disk::Shutdown)), |world| {
+            world.granted_at(2).is_none() && world.ledger.grants[1].released.is_some()
+        });
     }
 }
 

@@ -9,7 +9,7 @@ local counter, number, ttl = KEYS[1], ARGV[1], ARGV[2]
 local before = redis.call('get', counter)
 if not before or tonumber(before) < tonumber(number) then
   -- A long lock's counter must outlast it, whatever its rivals ask for.
-  if before then ttl = string.format('%d', math.max(ttl, redis.call('pttl', counter))) end
+  if before then ttl = string.format('%d', math.max(tonumber(ttl), redis.call('pttl', counter))) end
   redis.call('set', counter, number, 'px', ttl)
 end
 return before

@@ -10,7 +10,8 @@ for i = 1, #KEYS do
   local value = before and #before < 20 and tonumber(before)
   if value then
     if value < tonumber(number) then
-      redis.call('set', KEYS[i], number, 'px', string.format('%d', math.max(ttl, redis.call('pttl', KEYS[i]))))
+      local longest = math.max(tonumber(ttl), redis.call('pttl', KEYS[i]))
+      redis.call('set', KEYS[i], number, 'px', string.format('%d', longest))
     end
   -- MGET reports a key of another type as absent, which NX detects.
   elseif before or not redis.call('set', KEYS[i], number, 'px', ttl, 'nx') then

@@ -3,9 +3,11 @@
 //! After the loss of a majority, the survivors may have the only copies of either. A quorum without them would grant such a lock
 //! again, and issue the next fencing token from its clocks.
 //!
-//! Only records that are proven to be locks are copied, so application data does not stop a partial copy. They go only to free
-//! keys, unless the target's record may be an old snapshot's. Tombstones are copied too, and a grant whose tombstone the target
-//! has is not.
+//! Only records that are proven to be locks are copied, so application data does not stop a partial copy. Tombstones are copied
+//! too, and a grant whose tombstone the target has is not.
+//!
+//! If the target has another record, either may be the outdated one: from an old snapshot, or on a source that was cut off. So a
+//! copy replaces no holder by another, and shortens nothing. Before the target votes, the key is closed for the time of both.
 //!
 //! A release may overtake a copy, so the copies that the source lacks shortly afterwards are deleted again. A target that votes
 //! may itself be a source meanwhile. It therefore gets only records that it lacks, and that have stayed for longer than that.
@@ -21,8 +23,10 @@ use super::{
     leftovers, read_chunks, write_requests,
 };
 use crate::backoff::Backoff;
-use crate::limits::{PARTIAL_COPY_PAUSE_LONGEST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY};
-use crate::lock::{FENCE_PREFIX, Moment, NodeId, Token};
+use crate::limits::{
+    PARTIAL_COPY_BATCH, PARTIAL_COPY_PAUSE_LONGEST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY,
+};
+use crate::lock::{FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, Token};
 use crate::primary::MarkerState;
 use crate::primary::members::PartialCopy;
 use crate::primary::own_keys::{GUARD_PREFIX, TOMBSTONE, guard_hash};
@@ -110,6 +114,7 @@ impl Copying<'_> {
     async fn copy_pages(&mut self) -> Refilled<()> {
         let Refiller { set, wait, .. } = self.refiller;
         let mut scan = Scan::new(self.order.source, REFILL_SCAN_BATCH);
+        let mut keys = Vec::new();
         while !scan.is_done() {
             // A refill that has become possible copies all this too.
             let is_same = |it: &PartialCopy| it.source == self.order.source && it.marker == self.order.marker;
@@ -123,16 +128,19 @@ impl Copying<'_> {
             names.retain(|name| {
                 is_record(name) || is_guard(name) || has_lost_counters && name.starts_with(FENCE_PREFIX)
             });
-            self.copy_page(names).await?;
+            keys.extend(self.needed_keys(names).await?);
+            // Each batch for a target that votes takes two pauses.
+            if !self.target_votes() || keys.len() >= PARTIAL_COPY_BATCH || scan.is_done() {
+                self.copy(std::mem::take(&mut keys)).await?;
+            }
         }
         Ok(())
     }
 
-    async fn copy_page(&mut self, names: Vec<Bytes>) -> Refilled<()> {
-        let target_votes = self.order.marker.state == MarkerState::Sound;
-        let mut keys = self.needed_keys(names).await?;
-        if target_votes {
-            keys = self.lacking_and_lasting(keys).await?;
+    /// `keys` are some of those that the source has shown.
+    async fn copy(&mut self, mut keys: Vec<Key>) -> Refilled<()> {
+        if self.target_votes() {
+            keys = self.still_on_source(keys).await?;
         }
 
         let edits: Vec<(Bytes, Edit)> = keys.iter().flat_map(|key| self.edits(key)).collect();
@@ -144,7 +152,11 @@ impl Copying<'_> {
             self.is_obstructed |= occupied.iter().any(|name| long_locks.contains(name));
         }
 
-        if target_votes { self.sweep().await } else { Ok(()) }
+        if self.target_votes() { self.sweep().await } else { Ok(()) }
+    }
+
+    fn target_votes(&self) -> bool {
+        self.order.marker.state == MarkerState::Sound
     }
 
     /// Reads these keys, and returns the counters, and the locks and tombstones that last for long enough to matter.
@@ -164,18 +176,18 @@ impl Copying<'_> {
             if let Stored::Set(readers, _) = &mut found {
                 readers.retain(|(_, left_ms)| Duration::from_millis(*left_ms) > needed);
             }
-            if is_needed || name.starts_with(FENCE_PREFIX) {
+
+            let is_lacking =
+                |record: &[u8], left_ms| own.left_of(record).is_none_or(|own_ms| own_ms + SAME_EXPIRY_MS < left_ms);
+            if is_needed && (!self.target_votes() || found.retain(is_lacking)) || name.starts_with(FENCE_PREFIX) {
                 keys.push(Key { name, own, found });
             }
         }
         Ok(keys)
     }
 
-    /// Keeps the records that the target lacks, and that the source still has when any overtaken copy is gone.
-    async fn lacking_and_lasting(&self, mut keys: Vec<Key>) -> Refilled<Vec<Key>> {
-        keys.retain_mut(|Key { own, found, .. }| {
-            found.retain(|record, left_ms| own.left_of(record).is_none_or(|own_ms| own_ms + SAME_EXPIRY_MS < left_ms))
-        });
+    /// Keeps the records that the source still has when any overtaken copy is gone.
+    async fn still_on_source(&self, keys: Vec<Key>) -> Refilled<Vec<Key>> {
         if keys.is_empty() {
             return Ok(keys);
         }
@@ -194,26 +206,36 @@ impl Copying<'_> {
     }
 
     fn edits(&self, key: &Key) -> Vec<(Bytes, Edit)> {
-        let Key { name, own, found } = key;
-        let is_lock = is_record(name) && RefillScope::Proven.is_proven(name, own);
-        let replaces = self.order.is_source_newer && is_lock && self.is_long(key);
-
-        // Nothing proves that the replaced record is outdated, so the key stays closed for its time too.
-        let replaced_ms = match (own, found) {
-            (Stored::Text(own, _), Stored::Text(found, _)) if Token::grant_in(own) == Token::grant_in(found) => 0,
-            (Stored::Text(_, left_ms), _) | (Stored::Set(_, left_ms), Stored::Text(..)) => *left_ms,
-            _ => 0,
-        };
-
-        let copies = agreed(name, std::slice::from_ref(found), self.order.quarantine, self.refiller.drift);
-        let edit = |edit| match edit {
-            Edit::Put(value, life_ms) if replaces => Edit::Put(value, life_ms.max(replaced_ms)),
-            Edit::PutReader(token, life_ms) if replaces => Edit::PutReader(token, life_ms.max(replaced_ms)),
+        let copies = agreed(&key.name, std::slice::from_ref(&key.found), self.order.quarantine, self.refiller.drift);
+        let offers = copies.into_iter().flatten().map(|copy| match copy {
             Edit::Put(value, life_ms) => Edit::Offer(value, life_ms),
             Edit::PutReader(token, life_ms) => Edit::OfferReader(token, life_ms),
             other => other,
-        };
-        copies.into_iter().flatten().map(|copy| (name.clone(), edit(copy))).collect()
+        });
+
+        // The offers still report the conflict, since the target's record may be an attempt's, which is about to go.
+        self.closure(key).into_iter().chain(offers).map(|edit| (key.name.clone(), edit)).collect()
+    }
+
+    /// Returns the edit that makes the target's own record refuse the rivals of a long lock with which it conflicts.
+    fn closure(&self, key: &Key) -> Option<Edit> {
+        let Key { name, own, found } = key;
+        let is_own_lock = is_record(name) && RefillScope::Proven.is_proven(name, own);
+        if self.target_votes() || !is_own_lock || !self.is_long(key) {
+            return None;
+        }
+
+        let both = [own.clone(), found.clone()];
+        let is_conflict = agreed(name, &both, self.order.quarantine, self.refiller.drift).is_none();
+        let life_ms = u64::try_from(own.left()?.max(found.left()?).as_millis()).ok().filter(|_| is_conflict)?;
+
+        // Readers admit further readers, and after a take-over the previous token may yet be released.
+        let is_take_over = own.text().zip(found.text()).is_some_and(|(own, found)| {
+            let owner = Token::owner_in(own).filter(|_| Token::value_in(own).is_none());
+            owner.is_some() && owner == Token::owner_in(found)
+        });
+        let blocker = || Edit::Put(Bytes::from_static(KEY_BLOCKER.as_bytes()), life_ms);
+        Some(if own.text().is_none() || is_take_over { blocker() } else { Edit::Prolong(life_ms) })
     }
 
     /// Returns those of the locks `names` whose records, as `found` on the source, have a tombstone on the target.
