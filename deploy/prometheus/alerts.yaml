@@ -46,8 +46,8 @@ groups:
         annotations:
           summary: "The longest locks are refused at {{ $labels.instance }} for {{ $value | humanizeDuration }}"
           description: >-
-            The primaries are new, or a majority has lost its data. Long locks may have been lost, and shorter requests can
-            get them. If none is still held, run `redlock-proxy primaries begin --now`.
+            The primaries are new, or a majority has lost its data. Long locks may have been lost, and shorter
+            requests can get them. If none is still held, run `redlock-proxy primaries begin --now`.
 
       # Longer than a quarantine, which lasts up to max_ttl_ms. Raise `for` if that is over five minutes.
       - alert: RedlockProxyPrimaryDoesNotVote

@@ -217,6 +217,8 @@ pub const PARTIAL_COPY_BATCH: usize = 4_000;
 pub const PARTIAL_COPY_PAUSE_LONGEST: Duration = Duration::from_secs(600);
 /// A record with more time left is evened out, and can be broken as a leftover, even if `max_ttl_ms` is larger.
 pub const LASTING_RECORD: Duration = Duration::from_secs(300);
+/// After each page, the search for a long lock pauses for this many times as long as the page took.
+pub const EVENING_PAUSE_FACTOR: u32 = 9;
 /// How long after a member's return the long locks are evened out.
 pub const EVENING_DELAY: Duration = Duration::from_secs(2);
 /// The shortest pause between periodic rehearsals of a restart.

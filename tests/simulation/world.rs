@@ -319,7 +319,7 @@ impl World {
                 Due::Skip(until) => {
                     self.skipped_until = until.next_multiple_of(TICK);
                     // Some may have started since the night began.
-                    self.freeze(PROXIES, until);
+                    self.freeze(PROXIES, self.skipped_until + TICK);
                 }
                 Due::Tick => {
                     self.plan(self.skipped_until.max(self.now + TICK), Due::Tick);

@@ -106,7 +106,7 @@ impl World {
             return None;
         }
         let is_closed =
-            |server| lock.records.iter().any(|it| it.server == server && at < it.until && self.protects(id, &it.value));
+            |server| lock.records.iter().any(|it| it.server == server && at < it.until && self.closes(id, &it.value));
         let set = &self.truth.sets[lock.set];
         let open = (SERVERS & self.up).filter(|it| self.servers[it].master.is_none() && !is_closed(it));
         let members = |servers: Hosts| servers.iter().map(|server| server % MEMBERS).collect::<Hosts>();

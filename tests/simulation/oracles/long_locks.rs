@@ -33,11 +33,21 @@ pub(super) struct Lapses {
 }
 
 impl World {
+    /// Whether a record keeps the grant's rivals out. For a long lock, that of an ended grant may stand in for its own.
+    pub(super) fn closes(&self, id: usize, value: &[u8]) -> bool {
+        let has_ended = |other: usize| {
+            let other = &self.ledger.grants[other];
+            other.until > 0 && !other.is_relied_on(self.now) && !other.token.is_shared()
+        };
+        let is_long = self.ledger.request_of(id).client.is_long;
+        self.protects(id, value) || is_long && self.ledger.grant_of(value).is_some_and(has_ended)
+    }
+
     /// Returns the members whose records protect a grant until its end.
     fn covering(&self, id: usize) -> Hosts {
         let grant = &self.ledger.grants[id];
         let covers = |it: &&Record| {
-            grant.until.max(self.now + 1) <= it.until && self.is_master(it.server) && self.protects(id, &it.value)
+            grant.until.max(self.now + 1) <= it.until && self.is_master(it.server) && self.closes(id, &it.value)
         };
         let members =
             |key| self.ledger.locks[key].records.iter().filter(covers).map(|it| it.server % MEMBERS).collect();

@@ -79,7 +79,6 @@ impl Primaries {
     /// Returns the long locks that only some of the voters have, or that last longer on some. Returns `None` if reading them
     /// has failed, but may succeed later.
     pub(crate) async fn uneven_long_locks(&self) -> Option<Vec<(Resource, Token)>> {
-        let _turn = self.rehearsals.began.lock().await;
         let (refiller, shared) = self.rehearsals.refiller.as_ref().zip(self.shared().ok())?;
         let (voters, quarantine) = shared.read(|known| (known.reachable_voters(), known.quarantine()));
         if voters.len() < shared.quorum().needed().max(2) {
@@ -87,6 +86,16 @@ impl Primaries {
         }
 
         let voters: Vec<NodeId> = voters.iter().collect();
+        let found = refiller.finds_long_record(&voters, quarantine).await;
+        // This closes the search's connections.
+        refiller.set.show(None);
+        match found {
+            Ok(true) => {}
+            Err(RefillError::Changed | RefillError::Failed(..)) => return None,
+            Ok(false) | Err(_) => return Some(Vec::new()),
+        }
+
+        let _turn = self.rehearsals.began.lock().await;
         let census = Census::new(&voters);
         refiller.set.show(None);
         let outcome = refiller.rehearse(&voters, quarantine, Some(&census)).await;

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use tokio::time::sleep;
 
 use super::{Census, RefillError, Refilled, Refiller, Scan, Stored, is_proxy_token, read_chunks, refuse_inner_sets};
-use crate::limits::{LASTING_RECORD, RECORD_MS, REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
+use crate::limits::{EVENING_PAUSE_FACTOR, LASTING_RECORD, RECORD_MS, REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
 use crate::lock::{NodeId, PERMIT_PREFIX, RESERVED_PREFIX};
 
 /// The `PTTL` of a key without an expiry.
@@ -25,6 +26,30 @@ impl Refiller {
 
         let Some(census) = census else { return Ok(()) };
         try_join_all(voters.iter().map(|node| self.check_expiries(*node, quarantine, census))).await.map(drop)
+    }
+
+    /// Whether any of these voters has a key that may be a long lock. This is far cheaper than a rehearsal, and is paced, so
+    /// that a set with only short locks hardly notices it.
+    pub(crate) async fn finds_long_record(&self, voters: &[NodeId], quarantine: Duration) -> Refilled<bool> {
+        let is_long = |ttl_ms: i64| {
+            u64::try_from(ttl_ms).is_ok_and(|ttl_ms| Duration::from_millis(ttl_ms) > quarantine.min(LASTING_RECORD))
+        };
+
+        for node in voters {
+            let mut scan = Scan::new(*node, REFILL_SCAN_BATCH);
+            while !scan.is_done() {
+                let began = self.clock.now();
+                let mut names = self.set.scan(&mut scan).await?;
+                names.retain(|name| !name.starts_with(RESERVED_PREFIX) || name.starts_with(PERMIT_PREFIX));
+                if !names.is_empty() && self.set.ttls(*node, &names).await?.into_iter().any(is_long) {
+                    return Ok(true);
+                }
+                if !scan.is_done() {
+                    sleep(self.clock.now().since(began) * EVENING_PAUSE_FACTOR).await;
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Finds the uneven keys that are long locks, or last longer than any record.
