@@ -10,7 +10,7 @@ use redlock_proxy::limits::ADMIN_CONNECTIONS;
 use support::{ByteClient, Fleet, Kind, Proxy, Value, run_program, shared, unique_key};
 
 use crate::common::{
-    Page, Rig, SESSION_TTL, admin_address, bind, get, get_until, patient, request, settled, start, take,
+    Page, Rig, SESSION_TTL, admin_address, bind, get, get_until, patient, request, searched, settled, start, take,
 };
 
 /// Starts a proxy with `admin.listen`, and returns it with its admin address.
@@ -162,6 +162,7 @@ async fn status_page_is_self_contained_and_read_only() {
 async fn the_list_of_locks_has_a_bounded_cost_and_no_token() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let (proxy, address) = start_with_admin(&fleet).await;
+    searched(&fleet, 1).await;
     let fill = "for i = 1, #KEYS do redis.call('SET', KEYS[i], 'someone', 'PX', 600000) end";
     for server in fleet.iter() {
         for thousand in 0..20 {

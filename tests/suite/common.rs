@@ -40,7 +40,7 @@ pub(crate) use proxies::{
     HEAVY, PATIENT_MS, PATIENT_TIMEOUTS, PROMPT, PROXY, draining, ended, former, patient, primary_field, resp3,
     settled, start, timed, voters,
 };
-pub(crate) use records::{a_quorum_holds, every_primary_holds, no_primary_holds, occupy, outlive};
+pub(crate) use records::{a_quorum_holds, every_primary_holds, no_primary_holds, occupy, outlive, searched};
 pub(crate) use rigs::{Rig, SharedRig, every_rig, relays, three_and_five};
 pub(crate) use scripted::{on_acquire, scripted};
 pub(crate) use sessions::{SESSION_TTL, bind, bound, counted, none_bound, quit, releasing_on_close};

@@ -127,8 +127,9 @@ async fn every_invalid_command_has_its_error_text() {
     }
     for node in &nodes {
         let asked: BTreeSet<String> = node.commands().iter().map(Recorded::name).collect();
-        // Only probes are allowed: of the link, and of the subscription, which may also just have been set up.
-        let looks = ["ROLE", "TIME", "GET", "SUBSCRIBE", "PING"];
+        // Only probes are allowed: of the link, and of the subscription, which may also just have been set up. A new
+        // proxy also connects once more, to search for long locks.
+        let looks = ["ROLE", "TIME", "GET", "SUBSCRIBE", "PING", "CLIENT", "INFO", "SCAN"];
         assert!(asked.iter().all(|name| looks.contains(&name.as_str())), "{asked:?}");
     }
 }

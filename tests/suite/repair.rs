@@ -8,7 +8,7 @@ use redlock_core::lock::{KEY_BLOCKER, Token};
 use redlock_locks::entropy::{Entropy as _, SystemEntropy};
 use support::{ByteClient, Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually};
 
-use crate::common::{counted, granted, no_primary_holds, occupy, settled, start, voters};
+use crate::common::{counted, granted, no_primary_holds, occupy, searched, settled, start, voters};
 
 const TTL: &str = "50000";
 /// Each kind of lock: its name, and the options of its RLOCK. The last is adopted.
@@ -200,6 +200,7 @@ async fn the_check_before_a_restart_spares_copies_of_tokens() {
 #[tokio::test]
 async fn the_check_before_a_restart_skims_fencing_counters() {
     let set = Set::start(Kind::any()).await;
+    searched(&set.fleet, 2).await;
     let names: Vec<_> = (0..40_000).map(|number| format!("redlock-proxy:fence:order:{number}")).collect();
     for chunk in names.chunks(1_000) {
         let pairs = chunk.iter().flat_map(|name| [name.as_str(), "1"]);

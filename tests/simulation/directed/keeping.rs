@@ -181,8 +181,8 @@ mod load {
             let faults = [(0, Cut(PROXIES, C, 200)), (190, Reset(PROXIES, C)), (1_000, Slow(PROXIES, A, delay, EVER))];
             let schedule = Schedule::new(8_000, faults).and(holders(&[SESSION], 0..2_000, 2_500, 0..1_000));
             let (held, lost) = outcome(schedule.with(|it| (it.round_trip, it.jitter, it.seed) = ((10, 10), 50, 1)));
-            // How many are admitted depends on the jitter.
-            assert!(lost == 0 && held > 1_000, "{lost} of {held}");
+            // How many are admitted depends on the jitter: 880 to 1,900, over ten seeds.
+            assert!(lost == 0 && held > 800, "{lost} of {held}");
         }
     }
 

@@ -42,3 +42,10 @@ pub(crate) async fn outlive(server: &Server, ttl: &str) {
     assert_eq!(server.command(&["SET", &witness, "", "PX", ttl]).await, Value::ok());
     eventually(async || !server.exists(&witness).await, format_args!("{ttl} ms")).await;
 }
+
+/// Waits until so many new proxies have searched the empty fleet for long locks, so that a test can count commands.
+pub(crate) async fn searched(fleet: &Fleet, proxies: u64) {
+    for server in fleet.iter() {
+        eventually(async || server.calls("scan").await >= proxies, "the search for long locks").await;
+    }
+}
