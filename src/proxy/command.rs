@@ -8,6 +8,7 @@
 //! This module is pure: it does no I/O, reads no clock and knows nothing about primaries.
 
 pub mod adopt;
+pub mod reason;
 mod rbreak;
 mod relayed;
 mod rextend;

@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand, value_parser};
 use jiff::{Span, SpanRelativeTo};
 use redlock_locks::set::health::Cause;
 
+pub use super::locks::{BreakArgs, LocksArgs};
 pub use super::run::{ExtendArgs, LockArgs, RunArgs, UnlockArgs};
 use crate::config::{Address, Flag, Sources, URL_VARIABLE};
 use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
@@ -22,7 +23,6 @@ const CLUSTER_HELP: &str =
     "A node of a Redis Cluster that stores the locks, in place of --primary: host:port or a URL; may be repeated";
 const UPSTREAM_HELP: &str =
     "The server to which all other commands are relayed, in the syntax of --primary [default: none, serve only locks]";
-const PATTERN_HELP: &str = "List only locks whose names match this glob pattern (*, ? and [ab])";
 pub(super) const VIA_HELP: &str = "The proxy to use: host:port, redis://[user:password@]host[:port] or unix:/path. If several are \
     given, one that works is used [default: $REDLOCK_PROXY_URL, or 127.0.0.1:6379]";
 
@@ -259,50 +259,6 @@ pub enum PrimariesAction {
 pub enum AdoptAction {
     /// List the locks that a proxy has relayed, the settings that would adopt them, and the adopted locks that live on the upstream
     List(ProxiesArgs),
-}
-
-/// The arguments of `redlock-proxy locks`.
-#[derive(Debug, Args)]
-pub struct LocksArgs {
-    /// List only the lock of this name
-    #[arg(value_name = "KEY")]
-    pub key: Option<OsString>,
-    /// The proxies to connect to.
-    #[arg(long, value_name = "ADDR", value_delimiter = ',', help = VIA_HELP)]
-    pub via: Vec<String>,
-    /// Use the proxy on this host that runs with this configuration file, and its password
-    #[arg(long, value_name = "FILE", conflicts_with = "via")]
-    pub config: Option<PathBuf>,
-    /// Only locks whose names match.
-    #[arg(long = "match", value_name = "PATTERN", default_value = "*", help = PATTERN_HELP)]
-    pub pattern: OsString,
-    /// Maximum number of locks to list
-    #[arg(long, value_name = "N", default_value_t = crate::limits::LISTED_LOCKS_DEFAULT)]
-    pub count: usize,
-    /// Print one line of JSON
-    #[arg(long)]
-    pub json: bool,
-    /// Refresh the list at this interval, until Ctrl-C
-    #[arg(long, value_name = "TIME", value_parser = duration, num_args = 0..=1, default_missing_value = "2s")]
-    pub watch: Option<Duration>,
-}
-
-/// The arguments of `redlock-proxy break`.
-#[derive(Debug, Args)]
-pub struct BreakArgs {
-    /// The name of the lock
-    #[arg(value_name = "KEY", required_unless_present = "owner")]
-    pub key: Option<OsString>,
-    /// Break all locks whose owner matches, such as 'web-1:*' for those of one host. The random suffix that `run`
-    /// and `lock` append may be left out
-    #[arg(long, value_name = "PATTERN", conflicts_with = "key")]
-    pub owner: Option<OsString>,
-    /// The proxies to connect to.
-    #[command(flatten)]
-    pub proxies: ProxiesArgs,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    pub yes: bool,
 }
 
 /// Parses a duration such as `30s`, `10m`, `1h30m` or `500ms`. A bare number other than 0 is ambiguous: it means seconds

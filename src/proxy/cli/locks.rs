@@ -2,20 +2,23 @@
 //! all of some owners.
 
 use std::collections::HashSet;
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::io::{
     IsTerminal, {self},
 };
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::Args;
 use redlock_locks::set::escaped;
 use redlock_resp::Answer;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::args::{BreakArgs, LocksArgs, ProxiesArgs};
+use super::args::{self, ProxiesArgs, VIA_HELP};
 use super::failover::Proxies;
 use super::proxy::{Fields, Proxy, confirm, duration, name, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
@@ -30,6 +33,51 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// ANSI sequence that moves the cursor to the top left and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
+const PATTERN_HELP: &str = "List only locks whose names match this glob pattern (*, ? and [ab])";
+
+/// The arguments of `redlock-proxy locks`.
+#[derive(Debug, Args)]
+pub struct LocksArgs {
+    /// List only the lock of this name
+    #[arg(value_name = "KEY")]
+    pub key: Option<OsString>,
+    /// The proxies to connect to.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', help = VIA_HELP)]
+    pub via: Vec<String>,
+    /// Use the proxy on this host that runs with this configuration file, and its password
+    #[arg(long, value_name = "FILE", conflicts_with = "via")]
+    pub config: Option<PathBuf>,
+    /// Only locks whose names match.
+    #[arg(long = "match", value_name = "PATTERN", default_value = "*", help = PATTERN_HELP)]
+    pub pattern: OsString,
+    /// Maximum number of locks to list
+    #[arg(long, value_name = "N", default_value_t = crate::limits::LISTED_LOCKS_DEFAULT)]
+    pub count: usize,
+    /// Print one line of JSON
+    #[arg(long)]
+    pub json: bool,
+    /// Refresh the list at this interval, until Ctrl-C
+    #[arg(long, value_name = "TIME", value_parser = args::duration, num_args = 0..=1, default_missing_value = "2s")]
+    pub watch: Option<Duration>,
+}
+
+/// The arguments of `redlock-proxy break`.
+#[derive(Debug, Args)]
+pub struct BreakArgs {
+    /// The name of the lock
+    #[arg(value_name = "KEY", required_unless_present = "owner")]
+    pub key: Option<OsString>,
+    /// Break all locks whose owner matches, such as 'web-1:*' for those of one host. The random suffix that `run`
+    /// and `lock` append may be left out
+    #[arg(long, value_name = "PATTERN", conflicts_with = "key")]
+    pub owner: Option<OsString>,
+    /// The proxies to connect to.
+    #[command(flatten)]
+    pub proxies: ProxiesArgs,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+}
 
 /// Prints the held locks, once or, with `--watch`, repeatedly.
 pub(super) fn list(args: &LocksArgs) -> Exit {
