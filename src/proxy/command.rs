@@ -34,7 +34,7 @@ use self::adopt::Adopted;
 pub use self::rbreak::Rbreak;
 pub use self::relayed::{Class, Durability, Effect, LeftState, Relayed, Topic};
 pub use self::rextend::{Rextend, Rmextend};
-pub use self::rinspect::{FoundLock, Rinspect};
+pub use self::rinspect::{FoundLock, Rinspect, owner_and_reason};
 pub use self::rlock::{Rlock, Rmlock};
 pub use self::rlocks::{GrantDetails, HeldLock, Rlocks, shown_name};
 pub use self::rprimaries::{ApplyPrimaries, MembersChange};

@@ -8,11 +8,11 @@
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
-use redlock_core::lock::{LockMode, Token, fingerprint};
+use redlock_core::lock::{LockMode, fingerprint};
 use serde_json::{Value, json};
 
 use super::state::millis;
-use crate::command::{HeldLock, shown_name};
+use crate::command::{HeldLock, owner_and_reason, shown_name};
 use crate::router::Patterns;
 use crate::session::{Overview, Service, overview};
 
@@ -38,6 +38,7 @@ pub(super) async fn locks(service: &Arc<Service>, query: Option<&str>, visible: 
 fn lock(lock: &HeldLock) -> Value {
     let name = |name: &String| shown_name(name.as_bytes());
     let details = lock.details.as_ref();
+    let (owner, reason) = owner_and_reason(&lock.token);
     json!({
         "key": shown_name(lock.resource.as_bytes()),
         "kind": match lock.mode {
@@ -45,7 +46,8 @@ fn lock(lock: &HeldLock) -> Value {
             LockMode::Shared => Some("shared"),
             LockMode::Permit => Some("permit"),
         },
-        "owner": Token::owner_in(&lock.token).map(shown_name),
+        "owner": owner.map(shown_name),
+        "reason": reason,
         "fingerprint": fingerprint(&lock.token),
         "client": details.and_then(|it| it.client.as_ref()),
         "age_ms": details.and_then(|it| it.age).map(millis),

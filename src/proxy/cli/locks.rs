@@ -127,9 +127,10 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     if locks.is_empty() {
         return "No lock is held.\n".to_owned();
     }
-    let mut lines: Vec<[String; 8]> = locks.iter().map(|lock| line(*lock)).collect();
+    let mut lines: Vec<[String; 9]> = locks.iter().map(|lock| line(*lock)).collect();
     lines.sort_unstable();
-    let mut text = table(["LOCK", "MODE", "HOLDER", "CLIENT", "HELD FOR", "ENDS IN", "WAITING", "NEXT"], &lines);
+    let last = if locks.iter().any(|lock| lock.bytes("reason").is_some()) { "REASON" } else { "" };
+    let mut text = table(["LOCK", "MODE", "HOLDER", "CLIENT", "HELD FOR", "ENDS IN", "WAITING", "NEXT", last], &lines);
     let count = lines.len();
     let noun = if count == 1 { "lock" } else { "locks" };
     let more = if locks.iter().any(|lock| lock.number("incomplete").is_some()) {
@@ -144,7 +145,7 @@ fn as_table(locks: &[Fields<'_>], max: usize) -> String {
     text
 }
 
-fn line(lock: Fields<'_>) -> [String; 8] {
+fn line(lock: Fields<'_>) -> [String; 9] {
     let or_none = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     [
         lock.bytes("key").map_or_default(|key| shown_name(key)),
@@ -155,6 +156,7 @@ fn line(lock: Fields<'_>) -> [String; 8] {
         lock.number("ttl").map_or("never".to_owned(), duration),
         lock.number("all_waiters").unwrap_or(0).to_string(),
         or_none(first_waiters(lock).map(|waiter| shown_name(waiter)).collect::<Vec<_>>().join(", ")),
+        lock.text("reason"),
     ]
 }
 
@@ -178,6 +180,9 @@ fn as_json(locks: &[Fields<'_>]) -> String {
             "all_waiters": lock.number("all_waiters"),
             "first_waiters": first_waiters(*lock).map(|name| String::from_utf8_lossy(name)).collect::<Value>(),
         });
+        if let Some(reason) = text(*lock, "reason") {
+            fields["reason"] = reason.into();
+        }
         if lock.number("incomplete").is_some() {
             fields["incomplete"] = true.into();
         }
@@ -300,11 +305,15 @@ fn described(key: &[u8], found: Fields<'_>, client: String) -> String {
     let lines = [
         ["lock", &printable(key)],
         ["owner", &known(found.text("owner"))],
+        ["reason", &found.text("reason")],
         ["client", &known(client)],
         ["ends in", &found.number("ttl").map_or("never".to_owned(), duration)],
         ["waiting", &found.number("waiters").unwrap_or(0).to_string()],
         ["held on", &on],
         ["holder", &found.text("holder")],
     ];
-    lines.iter().fold(String::new(), |text, [name, value]| text + &format!("{name:8}  {value}\n"))
+    lines
+        .iter()
+        .filter(|[_, value]| !value.is_empty())
+        .fold(String::new(), |text, [name, value]| text + &format!("{name:8}  {value}\n"))
 }

@@ -5,7 +5,7 @@
 //! - `state`: `free`, `held`, `contested` (held on some primaries, but with no visible majority) or `unknown` (no
 //!   majority answered).
 //! - `ttl`: the remaining time for which a majority holds the lock; null unless held.
-//! - `owner`: the name given with `OWNER`, or null.
+//! - `owner`: the name given with `OWNER`, without a [reason](super::reason), or null.
 //! - `holder`: an ID of the grant, for `RBREAK`: the first 12 hex digits of the token's SHA-256.
 //! - `session`: the holder's address and client name, for a session lock of this proxy.
 //! - `waiters`: the number of clients waiting at this proxy.
@@ -16,6 +16,7 @@
 //!   held.
 //! - `all_waiters`: present only while clients wait. It is their number at all proxies, as far as notices have reached
 //!   this one. An `RMLOCK` at another proxy counts only for the keys that it currently waits for.
+//! - `reason`: present only if the owner states one.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use redlock_core::lock::{InspectTally, InspectVote, LockMode, LockState, NodeId,
 use redlock_resp::Reply;
 
 use super::table::{Action, Argument, Entry, Keys, LockVerb};
-use super::{ArgumentCursor, CommandError, CommandLimits};
+use super::{ArgumentCursor, CommandError, CommandLimits, reason};
 
 /// `RINSPECT key`
 ///
@@ -70,6 +71,7 @@ impl Rinspect {
     pub fn found<'a>(found: FoundLock<'_>, primaries: impl Iterator<Item = (NodeId, &'a str)>) -> Reply {
         let FoundLock { state, mode, holders, holder, session, waiters, all_waiters, inspect, is_incomplete } = found;
         let (token, remaining) = holder.unzip();
+        let (owner, reason) = token.map_or_default(owner_and_reason);
         let primary = |(node, address): (NodeId, &str)| {
             let (state, remaining) = match inspect.vote(node) {
                 InspectVote::Free => ("free", None),
@@ -94,10 +96,7 @@ impl Rinspect {
                 }),
             ),
             (word("ttl"), remaining.flatten().map_or(Reply::Null, millis)),
-            (
-                word("owner"),
-                token.and_then(Token::owner_in).map_or(Reply::Null, |name| Reply::Bulk(Bytes::copy_from_slice(name))),
-            ),
+            (word("owner"), owner.map_or(Reply::Null, bytes)),
             (word("holder"), token.map_or(Reply::Null, |token| text(fingerprint(token)))),
             (word("session"), session.map_or(Reply::Null, text)),
             (word("waiters"), number(waiters)),
@@ -107,8 +106,15 @@ impl Rinspect {
         ];
         fields.extend(incomplete(is_incomplete));
         fields.extend((all_waiters > 0).then(|| (word("all_waiters"), number(all_waiters))));
+        fields.extend(reason.map(|reason| (word("reason"), text(reason))));
         Reply::Map(fields)
     }
+}
+
+/// Returns the name of the owner in `token`, and the reason that it states.
+pub fn owner_and_reason(token: &[u8]) -> (Option<&[u8]>, Option<String>) {
+    let Some((name, reason)) = Token::owner_in(token).map(reason::split) else { return (None, None) };
+    (Some(name), reason)
 }
 
 /// Returns the field that marks a reply from a grace period. Other replies lack it.
@@ -131,6 +137,10 @@ pub(super) fn mode_word(mode: LockMode) -> Reply {
 
 pub(super) fn number(count: usize) -> Reply {
     Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
+}
+
+pub(super) fn bytes(bytes: &[u8]) -> Reply {
+    Reply::Bulk(Bytes::copy_from_slice(bytes))
 }
 
 pub(super) fn text(text: String) -> Reply {

@@ -1,7 +1,7 @@
 //! `RLOCKS [MATCH pattern] [COUNT n] [OWNER pattern] [DETAILS]`: list the held locks.
 //!
 //! The reply has a map for each holder, in no particular order, with `key` and `RINSPECT`'s `ttl`, `owner`, `holder`,
-//! `mode`, `session`, `waiters` and `incomplete`.
+//! `mode`, `session`, `waiters`, `incomplete` and `reason`.
 //!
 //! - `DETAILS` adds `all_waiters`, `first_waiters` (up to three), `age` and `client`, and can take half a second
 //!   longer. The last two are known for session locks, locks with an `OWNER` (up to 50,000 per proxy), and locks in the
@@ -14,11 +14,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use redlock_core::lock::{LockMode, Resource, Token, fingerprint};
+use redlock_core::lock::{LockMode, Resource, fingerprint};
 use redlock_net::files::affects_layout;
 use redlock_resp::Reply;
 
-use super::rinspect::{incomplete, millis, mode_word, number, text, word};
+use super::rinspect::{bytes, incomplete, millis, mode_word, number, owner_and_reason, text, word};
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
 use super::{ArgumentCursor, CommandError, CommandLimits, glob, integer};
 use crate::limits::{LISTED_LOCKS, LISTED_LOCKS_DEFAULT, NAMED_WAITERS};
@@ -32,7 +32,7 @@ pub struct Rlocks {
     pub pattern: Bytes,
     /// Maximum number of entries to list.
     pub count: usize,
-    /// A glob-style pattern that the holder's `OWNER` must match.
+    /// A glob-style pattern that the holder's `OWNER` must match, without its reason.
     pub owner: Option<Bytes>,
     /// Whether the entries also say when and to whom each lock was granted, and count the waiters at all proxies.
     pub has_details: bool,
@@ -102,7 +102,8 @@ impl Rlocks {
 
     /// Returns whether the holder with this token is to be listed.
     pub fn wants(&self, token: &[u8]) -> bool {
-        let matches = |pattern: &Bytes| Token::owner_in(token).is_some_and(|owner| glob::matches_key(pattern, owner));
+        let matches =
+            |pattern: &Bytes| owner_and_reason(token).0.is_some_and(|owner| glob::matches_key(pattern, owner));
         self.owner.as_ref().is_none_or(matches)
     }
 
@@ -124,11 +125,11 @@ impl HeldLock {
     }
 
     fn into_reply(self) -> Reply {
-        let owner = Token::owner_in(&self.token).map_or(Reply::Null, |name| Reply::Bulk(Bytes::copy_from_slice(name)));
+        let (owner, reason) = owner_and_reason(&self.token);
         let mut fields = vec![
-            (word("key"), Reply::Bulk(Bytes::copy_from_slice(self.resource.as_bytes()))),
+            (word("key"), bytes(self.resource.as_bytes())),
             (word("ttl"), self.remaining.map_or(Reply::Null, millis)),
-            (word("owner"), owner),
+            (word("owner"), owner.map_or(Reply::Null, bytes)),
             (word("holder"), text(fingerprint(&self.token))),
             (word("mode"), mode_word(self.mode)),
             (word("session"), self.session.map_or(Reply::Null, text)),
@@ -143,6 +144,7 @@ impl HeldLock {
             fields.push((word("all_waiters"), number(all_waiters)));
             fields.push((word("first_waiters"), Reply::Array(first_waiters.into_iter().map(text).collect())));
         }
+        fields.extend(reason.map(|reason| (word("reason"), text(reason))));
         Reply::Map(fields)
     }
 }

@@ -259,7 +259,7 @@ function lockRow(lock) {
   const more = others > 0 && make("small", lock.first_waiters.length > 0 ? `and ${count(others)} more` : count(others));
   return make("tr", [
     make("td", [lock.key, lock.kind && make("small", lock.kind)]),
-    make("td", [lock.owner ?? make("code", lock.fingerprint), lock.client && make("small", lock.client)]),
+    make("td", [lock.owner ?? make("code", lock.fingerprint), lock.client && make("small", lock.client), lock.reason && make("q", lock.reason)]),
     numberCell([unit("held for "), lock.age_ms === null ? "unknown" : duration(lock.age_ms / 1000)]),
     numberCell([unit("ends in "), lock.left_ms === null ? "never" : duration(lock.left_ms / 1000)]),
     make("td", [lock.waiters > 0 && unit("waiting:"), ...lock.first_waiters.map((name) => make("div", name)), more]),

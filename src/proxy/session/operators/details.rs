@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use crate::clients::Clients;
-use crate::command::HeldLock;
+use crate::command::{HeldLock, reason};
 use crate::limits::{DETAILS_MESSAGE_BYTES, NAMED_WAITERS, PEERS};
 use crate::telemetry::text;
 
@@ -83,7 +83,8 @@ impl Details {
             let mut waiters = self.coordinator.first_waiters(&lock.resource, NAMED_WAITERS);
             waiters.extend(remote.flat_map(|queue| queue.first.clone()));
             waiters.sort_unstable();
-            details.first_waiters = waiters.into_iter().take(NAMED_WAITERS).map(|(_, name)| name).collect();
+            details.first_waiters =
+                waiters.into_iter().take(NAMED_WAITERS).map(|(_, name)| without_reason(&name)).collect();
         }
     }
 
@@ -235,6 +236,10 @@ impl Inquiry {
 /// Whether the proxy that has granted this record remembers that.
 fn is_remembered(record: &Bytes) -> bool {
     Token::owner_in(record).is_some() || Token::of_record(record).is_ok_and(|token| token.is_of_session())
+}
+
+fn without_reason(waiter: &str) -> String {
+    String::from_utf8_lossy(reason::split(waiter.as_bytes()).0).into_owned()
 }
 
 fn word(name: impl AsRef<[u8]>) -> String {
