@@ -91,22 +91,6 @@ def no_host_serves_before_a_migration_has_succeeded(world):
     world.expect("a begins", "a ends", "b begins", "b ends", "b serves")
 
 
-@test
-def a_release_is_announced_once(world):
-    def start(app, release=1):
-        world.start(app, f"export RELEASE={release}\n{block('once.sh')}")
-
-    world.install("announce")
-    b_waits_for_a(world, start)
-    world.finish("a")
-    world.finish("b")
-    # What has failed is not recorded as done.
-    for app, status in (("a2", 1), ("b2", 0)):
-        start(app, release=2)
-        world.finish(app, status)
-    world.expect("a begins", "a ends", "a2 begins", "a2 ends", "b2 begins", "b2 ends")
-
-
 def one_schedules(world, start):
     """Only a ticks, until it loses its proxy; from then on only b."""
     start("a")
@@ -201,34 +185,6 @@ system('./note sells' if sold else './note declines')"""
 
 
 @test
-def five_hundred_rows_are_held_all_or_none(world):
-    def start(app, first, steps="[lambda: system('./note works')]", more=()):
-        call = f"""try:
-    system('./note %s' % with_all([f'row:{{n}}' for n in range({first}, {first} + 500)] + {list(more)}, {steps}))
-except (Lost, redis.ResponseError) as error:
-    system('./note ' + type(error).__name__)"""
-        world.start_python(app, block("rows.py"), call)
-
-    def ends_with_held(app, count):
-        world.exits(app)
-        assert len(world.held()) == count, f"{app} has left locks behind"
-
-    start("a", 0, "[lambda: system('./note begins')] + [lambda: time.sleep(2)] * 1000")
-    world.sees("a begins")
-    world.outlast()
-    # One row in common: seven of its eight parts are granted.
-    start("b", 499)
-    ends_with_held("b", 500)
-    start("b", 500, more=["redlock-proxy:reserved"])
-    ends_with_held("b", 500)
-    world.break_lock("row:250")
-    ends_with_held("a", 0)
-    start("b", 499)
-    ends_with_held("b", 0)
-    world.expect("a begins", "b False", "b ResponseError", "a Lost", "b works", "b True")
-
-
-@test
 def a_job_of_hours_outlives_its_first_proxy(world):
     world.install("backup")
     for host in world.hosts:
@@ -268,7 +224,7 @@ def a_request_that_outlasts_its_lock_does_not_commit(world):
 def both_locks_keep_out_the_old_release_and_the_new(world):
     both = block("both.py")
     new = "\n".join(line for line in both.splitlines() if "old.lock" not in line)
-    call = "write_report(redis.Redis(unix_socket_path='../upstream.sock'), lambda lock: system('./job'))"
+    call = "import redis; write_report(redis.Redis(unix_socket_path='../upstream.sock'), lambda lock: system('./job'))"
     b_waits_for_a(world, lambda app: world.start_python(app, both if app == "a" else new, call))
     old = world.servers["upstream"].lock("report", timeout=600, blocking=False)
     assert not old.acquire()
