@@ -1,10 +1,11 @@
 """Each recipe of docs/recipes.md keeps two hosts apart for longer than its ttl.
 
-Shell, Python and SQL are read from the page. Go, Java and PHP stand in the files here, which the suite's
+Shell and Python are read from the page. Go, Java and PHP stand in the files here, which the suite's
 `manual::` compares with the page. The ttls are those of the page, so all tests run side by side, and mostly sleep.
 """
 
-import sqlite3
+import itertools
+import signal
 import sys
 import tempfile
 import threading
@@ -13,10 +14,14 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from world import HERE, JOB, UNUSED, World, block, until
+from shop import Shop, Transactions
+from world import HERE, JOB, PATIENCE_S, UNUSED, World, block, signal_tree, until
 
 TESTS = []
 OPENING = threading.Lock()
+
+CUSTOMERS_SALE = "handle('ann', lambda lock: take_one())"
+STOCK_SALE = "assert sell('hat', 1, lambda: True)"
 
 
 def test(function):
@@ -35,12 +40,17 @@ def b_waits_for_a(world, start):
 
 @test
 def leader_hands_over_and_its_late_write_is_refused(world):
-    db = sqlite3.connect(":memory:")
-    db.executescript("CREATE TABLE leader (fence BIGINT); INSERT INTO leader VALUES (0)")
+    shop = Shop(world)
 
-    def writes(app):
-        fence = int((world.folder / f"{app}.fence").read_text())
-        return db.execute(block("leader.sql"), {"fence": fence}).rowcount == 1
+    def writes(app: str) -> bool:
+        fence = (world.folder / f"{app}.fence").read_text().strip()
+        view = f"os.environ['REDLOCK_FENCE'] = '{fence}'\nwith as_leader(): record()"
+        before = shop.writers()
+        for transactions in Transactions:
+            shop.start(f"{app}-writer", "leader.py", view, transactions).wait(PATIENCE_S)
+        added = len(shop.writers()) - len(before)
+        assert added in (0, len(Transactions)), "the result depends on the open transaction"
+        return added > 0
 
     world.install("server", f'echo "$REDLOCK_FENCE" >"../$APP.fence"; trap "./note drains" TERM\n{JOB}')
     b_waits_for_a(world, lambda app: world.start(app, block("leader.sh")))
@@ -53,6 +63,64 @@ def leader_hands_over_and_its_late_write_is_refused(world):
     world.sees("b begins")
     world.expect("a begins", "a drains", "a ends", "b begins")
     assert writes("b") and not writes("a")
+    world.expect("a begins", "a drains", "a ends", "b begins", "a-writer Lost", "a-writer Lost")
+
+
+def start_leader(shop: Shop, transactions: Transactions, stall: str) -> None:
+    """Gives both hosts a server that writes twice, and starts it on a, where it runs `stall` in between."""
+    view = f"""with as_leader():
+    record()
+    if os.environ['APP'] == 'a':
+        {stall}
+    record()"""
+    (shop.world.folder / "server.py").write_text(shop.program("leader.py", view, transactions))
+    shop.world.install("server", 'echo $$ >"../$APP.pid"; exec python ../server.py')
+    shop.world.start("a", block("leader.sh"))
+
+
+def only_the_successor_commits(shop: Shop) -> None:
+    """While a is suspended, b takes over and commits. Then a resumes, and cannot commit."""
+    world = shop.world
+    world.start("b", block("leader.sh"))
+    world.exits("b")
+    assert shop.writers() == ["b", "b"]
+    # Only the server resumes, so that `run` cannot terminate it before it tries to commit.
+    signal_tree(int((world.folder / "a.pid").read_text()), signal.SIGCONT)
+    world.let_end("a")
+    world.sees("a is rolled back")
+    assert shop.writers() == ["b", "b"]
+
+
+def suspend_an_idle_leader(world: World, transactions: Transactions) -> None:
+    shop = Shop(world)
+    start_leader(shop, transactions, "pause()")
+    world.sees("a begins")
+    signal_tree(world.processes["a"].pid, signal.SIGSTOP)
+    only_the_successor_commits(shop)
+
+
+@test
+def a_leader_suspended_in_its_block_is_replaced(world: World) -> None:
+    suspend_an_idle_leader(world, Transactions.AUTOCOMMIT)
+
+
+@test
+def a_leader_suspended_in_an_atomic_request_is_replaced(world: World) -> None:
+    suspend_an_idle_leader(world, Transactions.ATOMIC_REQUESTS)
+
+
+@test
+def a_leader_suspended_before_a_large_result_is_replaced(world: World) -> None:
+    shop = Shop(world)
+    # The advisory lock delays the result, which exceeds the socket buffers, until the leader is suspended.
+    shop.column("SELECT pg_advisory_lock(1)")
+    query = "SELECT repeat('x', 50000000) FROM pg_advisory_xact_lock(1)"
+    start_leader(shop, Transactions.ATOMIC_REQUESTS, f"execute({query!r})")
+    until("a has sent its query", lambda: shop.waits_for("a", "advisory"))
+    signal_tree(world.processes["a"].pid, signal.SIGSTOP)
+    shop.column("SELECT pg_advisory_unlock(1)")
+    until("the result is stalled", lambda: shop.waits_for("a", "ClientWrite"))
+    only_the_successor_commits(shop)
 
 
 @test
@@ -152,8 +220,10 @@ def the_sixth_export_waits_for_one_of_five(world):
 
 @test
 def only_jobs_of_one_customer_wait_for_each_other(world):
+    shop = Shop(world)
+
     def start(app, customer="ann"):
-        world.start_python(app, block("customer.py"), f"handle('{customer}', lambda lock: system('./job'))")
+        shop.start(app, "customer.py", f"handle('{customer}', lambda lock: pause())", Transactions.AUTOCOMMIT)
 
     b_waits_for_a(world, start)
     start("b2", "ben")
@@ -163,15 +233,50 @@ def only_jobs_of_one_customer_wait_for_each_other(world):
 
 
 @test
+def a_customers_job_commits_before_the_next_reads(world: World) -> None:
+    shop = Shop(world)
+    shop.restock(2)
+    shop.start("a", "customer.py", f"{CUSTOMERS_SALE}\npause()", Transactions.ATOMIC_REQUESTS)
+    world.sees("a begins")
+    # b sells after a's `handle` has returned, and before a's request commits.
+    shop.start("b", "customer.py", CUSTOMERS_SALE, Transactions.ATOMIC_REQUESTS)
+    shop.wait_until_blocked_or_done("b")
+    world.finish("a")
+    world.exits("b")
+    assert shop.stock() == 0, "a sale is lost"
+
+
+def concurrent_sales_lose_nothing(world: World, recipe: str, sale: str) -> None:
+    shop = Shop(world)
+    workers, requests = 4, 25
+    for modes in itertools.combinations_with_replacement(Transactions, 2):
+        shop.restock(len(world.hosts) * workers * requests)
+        for host, transactions in zip(world.hosts, modes, strict=True):
+            # The sleep stands for the rendering of a page.
+            shop.start(host, recipe, f"{sale}\nimport time; time.sleep(0.01)", transactions, workers, requests)
+        for host in world.hosts:
+            world.exits(host)
+        assert shop.stock() == 0, f"{shop.stock()} sales are lost with {modes}"
+
+
+@test
+def concurrent_jobs_of_a_customer_lose_nothing(world: World) -> None:
+    concurrent_sales_lose_nothing(world, "customer.py", CUSTOMERS_SALE)
+
+
+@test
+def concurrent_sales_from_stock_lose_nothing(world: World) -> None:
+    concurrent_sales_lose_nothing(world, "stock.py", STOCK_SALE)
+
+
+@test
 def the_last_in_stock_is_sold_once_though_a_lock_is_lost(world):
-    db = sqlite3.connect(world.folder / "db")
-    db.executescript("CREATE TABLE stock (item, count, fence BIGINT); INSERT INTO stock VALUES ('hat', 1, 0)")
-    call = """import sqlite3
-sold = sell(sqlite3.connect('../db', isolation_level=None), 'hat', lambda: system('./job') == 0)
-system('./note sells' if sold else './note declines')"""
+    shop = Shop(world)
+    shop.restock(1)
 
     def start(app):
-        world.start_python(app, block("stock.py"), call)
+        view = "note('sells' if sell('hat', 1, pause) else 'declines')"
+        shop.start(app, "stock.py", view, Transactions.AUTOCOMMIT)
 
     b_waits_for_a(world, start)
     world.break_lock("stock:hat")
@@ -182,6 +287,36 @@ system('./note sells' if sold else './note declines')"""
     start("a2")
     world.finish("a2")
     world.expect("a begins", "b begins", "a ends", "a declines", "b ends", "b sells", "a2 declines")
+
+
+@test
+def a_seller_suspended_in_an_atomic_request_is_rolled_back(world: World) -> None:
+    shop = Shop(world)
+    shop.restock(10)
+    seller = shop.start("a", "stock.py", "sell('hat', 3, pause)", Transactions.ATOMIC_REQUESTS)
+    world.sees("a begins")
+    seller.send_signal(signal.SIGSTOP)
+    shop.start("b", "stock.py", "assert sell('hat', 2, lambda: True)", Transactions.ATOMIC_REQUESTS)
+    world.exits("b")
+    seller.send_signal(signal.SIGCONT)
+    world.finish("a", 1)
+    world.expect("a begins", "a ends", "a is rolled back")
+    assert shop.stock() == 8
+
+
+@test
+def a_deadlock_between_a_row_and_a_lock_rolls_one_seller_back(world: World) -> None:
+    shop = Shop(world)
+    shop.restock(10)
+    shop.start("a", "stock.py", f"{STOCK_SALE}\npause()\n{STOCK_SALE}", Transactions.ATOMIC_REQUESTS)
+    world.sees("a begins")
+    # b takes the lock and waits for a's row. Then a waits for the lock.
+    shop.start("b", "stock.py", STOCK_SALE, Transactions.ATOMIC_REQUESTS)
+    shop.wait_until_blocked_or_done("b")
+    world.finish("a", 1)
+    world.exits("b")
+    world.expect("a begins", "a ends", "a is rolled back")
+    assert shop.stock() == 9
 
 
 @test

@@ -4,8 +4,10 @@ A host is a network namespace with a proxy on 127.0.0.1:6379, so the page's code
 reached by Unix sockets. Jobs write to one journal, and end when the test lets them.
 """
 
+import contextlib
 import os
 import re
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -47,6 +49,16 @@ def until(what, is_so):
 
 def client(path):
     return redis.Redis(unix_socket_path=str(path), decode_responses=True, protocol=3, socket_timeout=PATIENCE_S)
+
+
+def signal_tree(pid: int, number: signal.Signals) -> None:
+    """Signals a process, and then its descendants."""
+    # A descendant may exit meanwhile.
+    with contextlib.suppress(ProcessLookupError, FileNotFoundError):
+        os.kill(pid, number)
+        for children in Path(f"/proc/{pid}/task").glob("*/children"):
+            for child in children.read_text().split():
+                signal_tree(int(child), number)
 
 
 class World:
