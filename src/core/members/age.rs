@@ -33,7 +33,8 @@ use super::marker::{epoch, number};
 use super::peer::KnownPrimary;
 use super::standing::Standing;
 use super::{
-    BEGIN_NOW, Epoch, Marker, MarkerState, MemberKeys, Members, Membership, NoVoteReason, RefillKind, RefillOrder,
+    BEGIN_NOW, Epoch, Evictions, Marker, MarkerState, MemberKeys, Members, Membership, NoVoteReason, RefillKind,
+    RefillOrder,
 };
 use crate::limits::{MAX_LONG_TTL_MS, RECORD_MS, STEP_REFUTATION_TIME, WAIVER_TIMEOUT};
 use crate::lock::{Drift, Moment, NodeId, NodeSet, Ttl};
@@ -126,7 +127,9 @@ impl KnownPrimary {
     }
 
     fn stored_age(&self) -> Option<StoredAge> {
-        self.age.stored.filter(|stored| self.marker().is_some_and(|marker| marker.epoch == stored.epoch))
+        // A proxy that begins to watch evictions tags the epoch, although nothing was lost.
+        let epoch = Evictions::watched(self.marker()?.epoch);
+        self.age.stored.filter(|stored| Evictions::watched(stored.epoch) == epoch)
     }
 
     /// Returns the age as of the latest probe. It is zero unless the member is sound.

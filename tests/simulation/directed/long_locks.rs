@@ -1,5 +1,7 @@
 //! Locks of hours and days.
 
+use redlock_locks::settings::EvictionCheck;
+
 use super::{HOLDER, ONCE, SESSION, expect, rival, without};
 use crate::clients::{Client, Ending, Kind};
 use crate::hosts::{A, ABC, B, C, D, Hosts, MASTERS, NONE, P0, P1, PROXIES};
@@ -7,7 +9,7 @@ use crate::oracles::{Key, Oracle, Request};
 use crate::schedule::Event::{self, Alone, BeginNow, Call, ChangeMembers, Isolate, Night, Run, Step, Stop};
 use crate::schedule::How::{Clean, Crash, Wipe};
 use crate::schedule::{DAY, HOUR, Ms, Schedule};
-use crate::server::Disk;
+use crate::server::{Disk, Eviction};
 use crate::world::World;
 
 const FREEZE: Client = Client { ttl: DAY, is_long: true, hold: (2 * DAY, 2 * DAY), ..HOLDER };
@@ -46,6 +48,23 @@ fn after_a_total_loss_each_lock_pauses_for_its_own_ttl() {
 fn a_short_rival_gets_a_lock_of_which_every_copy_is_lost() {
     let schedule = quick(15_000, [(0, Run(FREEZE)), (1_000, Stop(ABC, Wipe, 100)), rival(12_000)]);
     expect(&schedule, |world| world.granted_at(1).is_some() && world.excused(Oracle::Exclusion) > 0);
+}
+
+#[test]
+fn that_limit_is_recognised_after_a_step_in_a_quarantine() {
+    let events = [(0, Run(FREEZE)), (1_000, Stop(A | B, Wipe, 500)), (4_000, Step(A, 3_600_000)), rival(15_000)];
+    let schedule = quick(18_000, events).with(|it| it.members = 2);
+    expect(&schedule, |world| world.granted_at(1).is_some() && world.excused(Oracle::Exclusion) > 0);
+}
+
+#[test]
+fn a_proxy_that_begins_to_watch_evictions_keeps_the_ages() {
+    let mut schedule = quick(5_000, [(0, Event::Start(P1)), asks(3_000, 0, DAY)]).with(|it| {
+        it.late = P1;
+        it.eviction = Eviction::AllKeys;
+    });
+    schedule.setup.proxies[0].evictions = EvictionCheck::Ignore;
+    expect(&schedule, |world| world.granted_at(0).is_some());
 }
 
 /// The first member that votes again voids the attempts in flight, which then count their records by a read.
