@@ -14,6 +14,13 @@ use crate::world::World;
 /// The time after which a proxy that reaches a server has retried its pending releases there.
 const RETRIES: Ms = 4_000;
 
+/// Whether the request that took the lock has written this copy.
+fn is_own_write(copy: &Record) -> bool {
+    // For an adopted lock, that script makes promises.
+    let is_take_over = copy.is_from("take_over") && Token::value_in(&copy.value).is_none();
+    copy.is_from("acquire") || is_take_over
+}
+
 impl World {
     /// A token that is on a quorum can be extended, even if some of those members are quarantined.
     pub(super) fn check_finality(&mut self, key: Key) {
@@ -21,10 +28,7 @@ impl World {
         let set = &self.truth.sets[lock.set];
         // A routine world is judged by its replies. No proxy can keep a grant's own write in flight from arriving.
         let is_delayed = |grant: usize, copy: &Record| {
-            // For an adopted lock, that script makes promises.
-            let is_take_over = copy.is_from("take_over") && Token::value_in(&copy.value).is_none();
-            let is_own_write = copy.is_from("acquire") || is_take_over;
-            self.setup.is_routine && is_own_write && self.ledger.grants[grant].ended <= Some(copy.from)
+            self.setup.is_routine && is_own_write(copy) && self.ledger.grants[grant].ended <= Some(copy.from)
         };
         // A stopped server's records are those of its disk. They count once it starts.
         let is_stopped = |copy: &Record| self.setup.is_routine && !self.up.has(copy.server);
@@ -59,7 +63,7 @@ impl World {
             Excuse::first([
                 (is_late && copy.is_from("refill_write") && copy.is_after_loss, Excuse::MissedRelease),
                 (is_late && self.is_unbarred_rescue(id, copy) && self.has_missed_release(id), Excuse::MissedRelease),
-                (is_late && copy.is_from("acquire"), Excuse::DelayedAcquire),
+                (is_late && is_own_write(copy), Excuse::DelayedAcquire),
                 (
                     copy.writer.is_some() && copy.from < self.truth.failed_over_at[copy.server % MEMBERS],
                     Excuse::MissedRelease,

@@ -2,7 +2,7 @@
 //!
 //! This recognises the one limit of long locks from the history. A member has *forgotten* a lock if it votes without the
 //! record, and no proxy could have copied that to it. Once a majority has forgotten the lock or never had it, the lock is open to
-//! shorter ttls. Rivals with its own ttl are then sent, and must be refused.
+//! shorter ttls. So is a lock whose last copy goes with a majority's data. Rivals with its own ttl are then sent, and must be refused.
 
 use std::collections::BTreeMap;
 
@@ -91,6 +91,13 @@ impl World {
         }
     }
 
+    /// A member has lost its data.
+    pub(super) fn note_lost_copies(&mut self) {
+        for id in self.ledger.long.iter().copied().collect::<Vec<_>>() {
+            self.update_lapses(id);
+        }
+    }
+
     fn update_lapses(&mut self, id: usize) {
         let grant = &self.ledger.grants[id];
         let number = self.set_of(id);
@@ -107,7 +114,11 @@ impl World {
         let blameless = lacking & (forgotten_by | !grant.protectors);
         let is_open = blameless & forgotten_by != NONE && blameless.count() >= set.majority();
 
-        let is_news = is_open && grant.is_relied_on(self.now) && !grant.lapses.is_open_to_shorter;
+        let is_majority_loss =
+            self.truth.lost_at.contains(&self.now) && set.at_least(Standing::Intact).count() < set.majority();
+        let is_wiped_out = is_majority_loss && covering == NONE;
+
+        let is_news = (is_open || is_wiped_out) && grant.is_relied_on(self.now) && !grant.lapses.is_open_to_shorter;
         if is_news {
             let what = format!("{grant} is open to shorter ttls on {blameless:?}");
             self.judge(Oracle::Exclusion, Some(grant.lock()), Some(Excuse::LongLockLost), what);
@@ -207,10 +218,12 @@ impl World {
             let lacking = listed & !self.storing(id);
             // Limit 6.9: no quorum lacks it.
             let is_on_half = 2 * lacking.count() == listed.count();
+            let quorum = self.serving(set).map(|it| self.quorum(it)).min().unwrap_or(0);
+            let is_on_quorum = self.is_on_quorum(id) && (listed & !lacking).count() >= quorum;
             if grant.released.is_some() && !is_on_half {
                 let what = format!("{:?} still has the released {grant}", Hosts::one(record.server));
                 Some((Oracle::Cleanup, key.lock, what))
-            } else if grant.is_relied_on(self.now) && !grant.is_lost && self.is_on_quorum(id) && lacking != NONE {
+            } else if grant.is_relied_on(self.now) && !grant.is_lost && is_on_quorum && lacking != NONE {
                 Some((Oracle::Repair, key.lock, format!("{lacking:?} still lacks {grant}")))
             } else {
                 None

@@ -60,6 +60,7 @@ impl World {
             self.truth.sets[set].lower(server, if is_intact { Standing::Intact } else { Standing::Lost }, self.now);
         }
         self.truth.saved_by_hand[server].take_if(|_| is_complete);
+        self.note_lost_copies();
     }
 
     /// Returns why the proxies need not notice a loss.
