@@ -29,7 +29,7 @@ demo: ## try it: three local primaries and the proxy on 127.0.0.1:6379, until Ct
 	@PATH="$$PATH:$(cached_tools)" $(CARGO) run --locked --quiet -- dev
 
 .PHONY: setup
-setup: ## install what `test` needs, without root: redis-server, valkey-server, redis-py, ioredis, jq
+setup: ## install what `test` needs, without root: redis-server, valkey-server, redis-py, ioredis
 	@scripts/tools test
 
 .PHONY: setup-linux

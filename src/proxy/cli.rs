@@ -11,6 +11,7 @@ mod check;
 mod completions;
 mod exec;
 mod failover;
+mod history;
 mod locks;
 mod own_proxy;
 mod ping;
@@ -120,6 +121,8 @@ pub fn run(command: Command) -> ExitCode {
         Command::Lock(lock) => run::lock(&lock),
         Command::Extend(lock) => run::extend(&lock),
         Command::Unlock(lock) => run::unlock(&lock),
+        Command::Inspect(lock) => run::inspect(&lock),
+        Command::History(history) => history::run(&history).into(),
         Command::Completions { shell } => completions::complete(shell).into(),
         Command::ManualPages { folder } => completions::manual(&folder).into(),
         Command::ExecPrimary(primary) => dev::exec(&primary),

@@ -272,6 +272,12 @@ pub const RUN_TTL_DEFAULT: Duration = Duration::from_secs(30);
 /// When `redlock-proxy run` has to stop the command that it runs under a lock, the default time between SIGTERM and
 /// SIGKILL.
 pub const RUN_GRACE_DEFAULT: Duration = Duration::from_secs(10);
+/// The longest ttl that any proxy grants.
+pub const RUN_LONGEST_TTL: Duration = Duration::from_millis(*MAX_LONG_TTL_MS.end());
+/// How long `run` tries to record that its job has run. That outlasts the default pause after a data loss.
+pub const RUN_RECORD_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long the keeper waits for a signal that systemd has sent to `run`, to learn whether the whole unit gets it.
+pub const RUN_UNIT_SIGNAL_DELAY: Duration = Duration::from_millis(500);
 /// How long a nested `run` without `--wait` waits for its siblings.
 pub const RUN_TURN_WAIT: Duration = Duration::from_hours(365 * 24);
 

@@ -5,6 +5,7 @@ mod ends;
 use std::assert_matches;
 use std::fmt::Display;
 use std::fs;
+use std::process::Output;
 use std::time::SystemTime;
 
 use serde_json::{Value as Json, json};
@@ -41,17 +42,21 @@ async fn named(proxy: &Proxy, name: &str) -> ByteClient {
     client
 }
 
-/// Runs the manual's query for the lock `job` and the Unix time `at`.
-async fn holds_at(logs: &[String], at: impl Display) -> Vec<Json> {
+/// Runs `redlock-proxy history` with `options` on these logs.
+async fn query(logs: &[impl AsRef<[u8]>], options: &[&str]) -> Output {
     let folder = tempfile::tempdir().expect("a folder");
+    let mut files = Vec::new();
     for (number, log) in logs.iter().enumerate() {
-        fs::write(folder.path().join(format!("proxy-{number}.log")), format!("{log}\nnot JSON\n")).expect("it is ours");
+        files.push(folder.path().join(format!("proxy-{number}.log")).display().to_string());
+        fs::write(&files[number], [log.as_ref(), b"\nnot JSON\n"].concat()).expect("it is ours");
     }
-    let page = fs::read_to_string("docs/monitoring.md").expect("it exists");
-    let query = page.split("```").find(|block| block.contains("jq -")).expect("the query");
-    let (_, query) = query.split_once("+%s000)\"").expect("its time");
-    let script = format!("cd {} && jq -Rnc --arg key job --argjson at {at} {query}", folder.path().display());
-    let output = run_program("bash", &["-c", &script], &[]).await;
+    let words: Vec<&str> = ["history"].iter().chain(options).copied().chain(files.iter().map(String::as_str)).collect();
+    run_program(PROXY, &words, &[("TZ", "CET-1")]).await
+}
+
+/// Returns the holds of the lock `job` at the Unix time `at`.
+async fn holds_at(logs: &[String], at: impl Display) -> Vec<Json> {
+    let output = query(logs, &["--json", "--at", &at.to_string(), "job"]).await;
     assert!(output.status.success(), "{output:?}");
     serde_json::Deserializer::from_slice(&output.stdout).into_iter().map(|it| it.expect("JSON")).collect()
 }
@@ -164,7 +169,7 @@ async fn a_reload_switches_it_and_names_stay_text() {
 }
 
 #[tokio::test]
-async fn the_manuals_query_joins_the_logs_of_several_proxies() {
+async fn the_query_joins_the_logs_of_several_proxies() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let (one, other) = (start(logging(&fleet)).await, start(logging(&fleet)).await);
     let first = granted(&one.command(&["RLOCK", "job", LONGEST_TTL, "OWNER", "first"]).await);
@@ -186,6 +191,33 @@ async fn the_manuals_query_joins_the_logs_of_several_proxies() {
     let [renewed] = &ask(&(now_ms() + 45_000).to_string()).await[..] else { panic!("not one holder") };
     assert!(renewed["first"]["owner"] == "second" && renewed["last"]["event"] == "renew", "{renewed}");
     assert_matches!(ask(&(now_ms() + 600_000).to_string()).await[..], []);
+}
+
+#[tokio::test]
+async fn the_query_reads_logs_as_people_save_them() {
+    let fields =
+        json!({ "event": "begin", "key": "job", "hold": "1f", "owner": "ann", "time_ms": 0, "until_ms": 60_000 });
+    let line = json!({ "fields": fields }).to_string();
+
+    for log in [line.clone(), format!("\u{feff}{line}\r"), format!("Jan 01 01:00:00 web-1 redlock-proxy[7]: {line}")] {
+        for at in ["1970-01-01 01:00:30", "1970-01-01T00:00:30Z"] {
+            let output = String::from_utf8(query(&[&log], &["--at", at, "job"]).await.stdout).expect("text");
+            assert!(output.contains("1970-01-01 01:00:00.000  1970-01-01 01:01:00.000  -    ann"), "{output}");
+        }
+    }
+    assert_eq!(query(&[&line], &["--at", "03:12", "job"]).await.stdout, b"The logs show no hold at that time.\n");
+
+    // None of these shows that the lock was free.
+    let utf_16: Vec<u8> = line.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (log, key, remedy) in
+        [(&utf_16[..], "job", "UTF-8"), (b"INFO key=job", "job", "log.format"), (line.as_bytes(), "jb", "log.history")]
+    {
+        let output = query(&[log], &[key]).await;
+        assert!(
+            output.status.code() == Some(64) && String::from_utf8_lossy(&output.stderr).contains(remedy),
+            "{output:?}"
+        );
+    }
 }
 
 #[tokio::test]

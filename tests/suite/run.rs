@@ -8,6 +8,7 @@ mod faults;
 mod keeping;
 mod long_ttls;
 mod nesting;
+mod once;
 mod programs;
 mod rollout;
 mod signals;

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, value_parser};
-use jiff::{Span, SpanRelativeTo};
+use jiff::{Span, SpanRelativeTo, Timestamp};
 use redlock_locks::set::health::Cause;
 
+pub use super::history::HistoryArgs;
 pub use super::locks::{BreakArgs, LocksArgs};
-pub use super::run::{ExtendArgs, LockArgs, RunArgs, UnlockArgs};
+pub use super::run::{ExtendArgs, InspectArgs, LockArgs, RunArgs, UnlockArgs};
 use crate::config::{Address, Flag, Sources, URL_VARIABLE};
 use crate::limits::{LISTEN_DEFAULT, PRIMARIES};
 
@@ -63,6 +64,10 @@ pub enum Command {
     Extend(ExtendArgs),
     /// Release a lock, given its token
     Unlock(UnlockArgs),
+    /// Show whether a lock is held and when its job last succeeded; exit with 75 if it is held
+    Inspect(InspectArgs),
+    /// Show who held a lock, from the proxies' logs
+    History(HistoryArgs),
     /// Run the proxy with temporary local primaries and an upstream, to try it out
     Dev(DevArgs),
     /// Print a shell completion script: `source <(redlock-proxy completions bash)`
@@ -286,10 +291,17 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 /// Formats a duration in the syntax that [`duration`] parses.
 pub(super) fn shown(time: Duration) -> String {
     match time.as_millis() {
+        ms if ms > 0 && ms % 86_400_000 == 0 => format!("{}d", ms / 86_400_000),
+        ms if ms > 0 && ms % 3_600_000 == 0 => format!("{}h", ms / 3_600_000),
         ms if ms > 0 && ms % 60_000 == 0 => format!("{}m", ms / 60_000),
         ms if ms % 1_000 == 0 => format!("{}s", ms / 1_000),
         ms => format!("{ms}ms"),
     }
+}
+
+/// Formats a time for people, in UTC because the hosts' time zones may differ.
+pub(super) fn shown_time(time: Timestamp) -> String {
+    time.strftime("%F %T UTC").to_string()
 }
 
 /// The arguments of `redlock-proxy dev`.

@@ -3,7 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use redlock_net::resolve_ahead;
 use redlock_proxy_client::protocol::{NO_DATABASE, RequestError, Rotation};
 use tokio::time::timeout;
@@ -62,13 +63,23 @@ impl Proxies {
         }
 
         let check = async |proxy: &Endpoint| {
-            let Err(error) = status(proxy).await else { return };
-            if RequestError::Reply(error.to_string()).is_refusal() {
-                let address = &proxy.address;
-                report(format!("{address} refuses the credentials, and each address of a list needs its own: {error}"));
-            }
+            let error = status(proxy).await.err()?.to_string();
+            let warning =
+                format!("{} refuses the credentials, and each address of a list needs its own", proxy.address);
+            RequestError::Reply(error.clone()).is_refusal().then(|| format!("{warning}: {error}"))
         };
-        join_all(self.endpoints.iter().map(check)).await;
+
+        // The request itself reports a refusal by all.
+        let mut has_other_outcome = false;
+        let mut warnings = Vec::new();
+        let mut checks: FuturesUnordered<_> = self.endpoints.iter().map(check).collect();
+        while let Some(warning) = checks.next().await {
+            has_other_outcome |= warning.is_none();
+            warnings.extend(warning);
+            if has_other_outcome {
+                warnings.drain(..).for_each(&report);
+            }
+        }
     }
 
     /// Tries each proxy once. Returns the first success, or all errors.

@@ -9,19 +9,26 @@
 //! or stalled. So the command never runs past the lock's validity, unless both processes are suspended and the command
 //! is not. Storage that must be safe even then needs a fencing token.
 //!
-//! The subcommands `lock`, `extend` and `unlock` ([`steps`]) share the options, the client and the exit statuses of `run`.
+//! The subcommands `lock`, `extend`, `unlock` ([`steps`]) and `inspect` share the options, the client and the exit
+//! statuses of `run`.
 
 mod acquire;
 mod client;
 mod command;
+mod done;
 mod embedded;
+mod holder;
+mod inspect;
 mod job;
 mod keeper;
+mod last;
 mod liveness;
 mod long_ttl;
 mod nesting;
 mod options;
+mod period;
 mod processes;
+mod record;
 mod renewal;
 mod signals;
 mod steps;
@@ -44,11 +51,13 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{sleep, timeout};
 
 use self::command::signal_with_group;
+pub use self::inspect::InspectArgs;
+pub(super) use self::inspect::inspect;
 pub(super) use self::keeper::keep;
 use self::keeper::{Order, Report, encode_arguments, send_streams};
 pub use self::options::RunArgs;
 use self::processes::{descendants, processes};
-use self::signals::{CommandSignals, Received, SignalHistory, is_terminating};
+use self::signals::{CommandSignals, Received, is_terminating};
 pub use self::steps::{ExtendArgs, LockArgs, UnlockArgs};
 pub(super) use self::steps::{extend, lock, unlock};
 use super::args::ExecArgs;
@@ -142,12 +151,10 @@ async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
             return Ok(end);
         }
     };
-    let held_since = Moment::now();
     // Check for a controlling terminal, since the standard streams may be redirected.
     let has_terminal = File::open("/dev/tty").is_ok();
     keeper.send(Order::Start { group: has_terminal.then(getpgrp) }).await;
 
-    let history = SignalHistory::default();
     let mut supervision = Supervision {
         run,
         times,
@@ -155,18 +162,12 @@ async fn supervise(run: &RunArgs, times: JobTimes) -> io::Result<RunEnd> {
         until,
         keeper,
         signals,
-        history,
         command: None,
         has_command_ended: false,
         has_notice: false,
     };
     let end = supervision.follow().await;
-    let Supervision { mut keeper, mut signals, history, .. } = supervision;
-    // After a request to stop, the keeper leaves the lock in place for the rest of the hold.
-    if !history.requested_stop(end) {
-        keeper.hold_until(held_since.after(run.hold_for(end)), &mut signals).await;
-    }
-    keeper.release().await;
+    supervision.keeper.await_release().await;
     Ok(end)
 }
 
@@ -186,7 +187,13 @@ async fn await_lock(run: &RunArgs, keeper: &mut KeeperProcess, signals: &mut Com
                 Some(Report::Refused { text }) => {
                     let needs_own = run.request.permits.is_some() && !run.inherit_permit;
                     let advice = nesting::permit_advice(&run.key).filter(|_| needs_own);
-                    print_status(run, &advice.map_or(text.clone(), |advice| format!("{text}; {advice}")));
+                    // A job that has waited in vain is a failure, which somebody must be able to explain.
+                    let print = if run.request.waits() { print_error } else { print_status };
+                    print(run, &advice.map_or(text.clone(), |advice| format!("{text}; {advice}")));
+                    break Err(RunEnd::Status(run.request.conflict_exit_code));
+                }
+                Some(Report::Done { text }) => {
+                    print_status(run, &text);
                     break Err(RunEnd::Status(run.request.conflict_exit_code));
                 }
                 Some(Report::Invalid { reason }) => {
@@ -194,7 +201,7 @@ async fn await_lock(run: &RunArgs, keeper: &mut KeeperProcess, signals: &mut Com
                     break Err(Exit::Usage.into());
                 }
                 Some(Report::Unavailable { reason }) => {
-                    print_error(run, &format!("cannot ask for the lock: {reason}"));
+                    print_error(run, &reason);
                     break Err(Exit::Unavailable.into());
                 }
                 Some(_) => {}
@@ -234,7 +241,6 @@ struct Supervision<'a> {
     until: Moment,
     keeper: KeeperProcess,
     signals: CommandSignals,
-    history: SignalHistory,
     /// The command's process, until it has exited or been killed, after which its ID may be reused.
     command: Option<Pid>,
     /// Whether the user's command has exited, although some of its descendants are still running.
@@ -296,13 +302,12 @@ impl Supervision<'_> {
     }
 
     async fn forward_signal(&mut self, event: Received) {
-        let Received::Signal { signal, from_terminal } = event else { return reap() };
-        self.history.record(signal);
+        let Received::Signal { signal, sender } = event else { return reap() };
         if self.has_command_ended && signal == Signal::TSTP {
             // `run` normally stops when the command does, but the command has already exited.
             return stop_this_process();
         }
-        self.keeper.send(Order::Signal { signal, from_terminal }).await;
+        self.keeper.send(Order::Signal { signal, sender }).await;
     }
 
     /// Handles a report from the keeper. Returns how `run` must exit if the command and its descendants have exited or
@@ -373,7 +378,6 @@ struct KeeperProcess {
     /// Descendants that this process already had before it started the keeper process. They are not part of the user's
     /// command and must not be killed. They exist if a shell with children started `run` with `exec`.
     preexisting: Vec<Pid>,
-    has_lost_lock: bool,
     has_ended: bool,
 }
 
@@ -400,14 +404,7 @@ impl KeeperProcess {
         let (reports, mut orders) = tokio::net::UnixStream::from_std(own)?.into_split();
         orders.write_all(encode_arguments(std::env::args_os()).as_bytes()).await?;
         let preexisting = preexisting.into_iter().map(|process| process.id).collect();
-        Ok(Self {
-            process,
-            orders,
-            reports: BufReader::new(reports).lines(),
-            preexisting,
-            has_lost_lock: false,
-            has_ended: false,
-        })
+        Ok(Self { process, orders, reports: BufReader::new(reports).lines(), preexisting, has_ended: false })
     }
 
     /// Returns the next message from the keeper process, which holds the lock, or `None` once that process has closed
@@ -415,7 +412,6 @@ impl KeeperProcess {
     async fn next(&mut self) -> Option<Report> {
         while let Ok(Some(line)) = self.reports.next_line().await {
             if let Some(report) = Report::decode(&line) {
-                self.has_lost_lock |= report == Report::Lost;
                 return Some(report);
             }
         }
@@ -428,35 +424,6 @@ impl KeeperProcess {
         let _ = self.orders.write_all(order.encode().as_bytes()).await;
     }
 
-    /// Implements `--hold`, the minimum time to keep the lock: waits until `end` while the keeper renews it. Returns
-    /// early if the lock is lost, the keeper exits, or a terminating signal arrives.
-    async fn hold_until(&mut self, end: Moment, signals: &mut CommandSignals) {
-        while !self.has_ended && !self.has_lost_lock {
-            let left = end.since(Moment::now());
-            if left.is_zero() {
-                return;
-            }
-            tokio::select! {
-                () = sleep(left.min(RUN_POLL_INTERVAL)) => {}
-                _ = self.next() => {}
-                event = signals.next() => match event {
-                    Received::Signal { signal, .. } if is_terminating(signal) => return,
-                    Received::Signal { signal: Signal::TSTP, .. } => stop_this_process(),
-                    Received::Signal { .. } => {}
-                    Received::Child => reap(),
-                },
-            }
-        }
-    }
-
-    /// Tells the keeper that the lock is no longer needed. Waits up to `RUN_RELEASE_TIMEOUT` until the keeper has
-    /// released it, or arranged for it to last until `--hold` ends. A keeper that needs longer finishes after `run` has
-    /// exited.
-    async fn release(mut self) {
-        self.send(Order::Release).await;
-        self.await_release().await;
-    }
-
     /// Ends the keeper's request for the lock, and gives it time to clean up: in a container, it dies with `run`.
     async fn abandon(mut self) {
         // The keeper may have exited already.
@@ -464,6 +431,7 @@ impl KeeperProcess {
         self.await_release().await;
     }
 
+    /// Waits up to `RUN_RELEASE_TIMEOUT` for the release. A keeper that needs longer finishes after `run` has exited.
     async fn await_release(&mut self) {
         let released = async { while !matches!(self.next().await, None | Some(Report::Released)) {} };
         let _ = timeout(RUN_RELEASE_TIMEOUT, released).await;

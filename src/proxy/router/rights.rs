@@ -10,6 +10,10 @@ use crate::command::{CommandError, LockCommand, MembersChange, glob};
 
 /// Follows a lock's name in that of the lock with which the jobs inside its `run` take turns.
 pub(crate) const TURN_SUFFIX: &str = "#nested";
+/// Ends the name of the lock that makes `run` skip a job which has run already.
+pub(crate) const DONE_SUFFIX: &str = "#done";
+/// Ends the name of the lock that records a job's periods and its last success.
+pub(crate) const LAST_SUFFIX: &str = "#last";
 /// Ends the name of the second lock that the Java package takes for a `ShedLock` task.
 const RUNNING_SUFFIX: &str = "#running";
 
@@ -114,7 +118,9 @@ impl Patterns {
 /// Returns the lock to which the auxiliary lock `name` belongs, or `None` if it is no auxiliary lock.
 pub(crate) fn main_lock(name: &[u8]) -> Option<&[u8]> {
     let turn_at = memchr::memmem::find(name, TURN_SUFFIX.as_bytes());
-    turn_at.map(|at| &name[..at]).or_else(|| name.strip_suffix(RUNNING_SUFFIX.as_bytes()))
+    let without_suffix =
+        || [DONE_SUFFIX, LAST_SUFFIX, RUNNING_SUFFIX].iter().find_map(|it| name.strip_suffix(it.as_bytes()));
+    turn_at.map(|at| &name[..at]).or_else(without_suffix)
 }
 
 impl<T: AsRef<[u8]>> FromIterator<T> for Patterns {

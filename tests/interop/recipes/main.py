@@ -124,20 +124,17 @@ def a_leader_suspended_before_a_large_result_is_replaced(world: World) -> None:
 
 
 @test
-def cron_runs_a_quick_job_once_in_its_slot(world):
+def a_nightly_job_is_taken_over_and_succeeds_once(world):
     command = block("crontab").split(maxsplit=5)[5]
-    world.install("report", "./note reports")
-    began = time.monotonic()
-    world.start("a", command)
-    world.sees("a reports")
-    while "b reports" not in world.journal():
-        late = world.start("b", command)
-        until("b has asked", lambda: late.poll() is not None or "b reports" in world.journal())
-        assert late.poll() in (None, 75), f"b exits with {late.poll()}"
-        time.sleep(1)
-    # A slow machine only makes it later.
-    assert time.monotonic() - began >= 55, "b has reported in the same slot"
-    world.exits("a")
+    world.install("report")
+    b_waits_for_a(world, lambda app: world.start(app, command))
+    world.finish("a", 3)
+    world.finish("b")
+
+    late = world.start("a", command)
+    until("the late host has skipped it", lambda: late.poll() is not None)
+    assert late.poll() == 75, f"it exits with {late.poll()}"
+    world.expect("a begins", "a ends", "b begins", "b ends")
 
 
 @test

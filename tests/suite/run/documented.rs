@@ -42,16 +42,16 @@ fn run_lines(text: &str) -> Vec<String> {
 /// Returns the script's stdout and that log.
 async fn calls(script: &str, job: &str, proxy: &str) -> (String, String) {
     let tools = Tools::new();
-    let program = job.split_whitespace().next().filter(|program| *program != "sh");
+    let program = job.split_whitespace().next();
     let local = job.split([' ', ';', '\n']).filter(|word| word.starts_with("./"));
-    for name in program.into_iter().chain(local).chain(["redis-cli"]) {
+    for name in program.into_iter().chain(local) {
         assert!(!name.trim_start_matches("./").contains('/'), "no stand-in can take the place of {name}");
         tools.add(name, STAND_IN);
     }
     std::os::unix::fs::symlink(PROXY, tools.file("redlock-proxy")).expect("a link");
     let mut shell = Command::new("sh");
     shell.args(["-c", script]).current_dir(tools.file("")).env("PATH", tools.path());
-    shell.env("REDLOCK_PROXY_URL", proxy).env("RELEASE", "1.2");
+    shell.env("REDLOCK_PROXY_URL", proxy);
     shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let ended = ended(shell).await;
     assert_eq!((ended.status, ended.errors.as_str()), (Some(0), ""), "{script}");
@@ -69,16 +69,11 @@ async fn documented_lines_start_their_tools_unchanged() {
         assert!(!lines.is_empty(), "no `run` line in:\n{text}");
         for line in lines {
             let (prefix, job) = line.split_once(" -- ").unwrap_or_else(|| panic!("no `--` in {line}"));
-            // A hold would only make the test wait.
-            let mut words: Vec<&str> = prefix.split(' ').collect();
-            if let Some(hold) = words.iter().position(|word| *word == "--hold") {
-                words[hold + 1] = "1ms";
-            }
             let (program, rest) = job.split_at(job.find(' ').unwrap_or(job.len()));
-            for shape in if program == "sh" { &SHAPES[..1] } else { &SHAPES[..] } {
+            for shape in SHAPES {
                 let job = format!("{program}{shape}{rest}");
                 // The last word is the lock's name, which other tests may use.
-                let locked = format!("{}{} -- {job}", words.join(" "), unique_key(""));
+                let locked = format!("{prefix}{} -- {job}", unique_key(""));
                 let expected = calls(&format!("env {job}"), &job, &proxy).await;
                 assert!(!expected.1.is_empty(), "{job} calls no tool");
                 assert_eq!(calls(&locked, &job, &proxy).await, expected, "{locked}");

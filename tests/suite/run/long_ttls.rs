@@ -1,8 +1,7 @@
-//! Ttls and holds of up to 31 days, on old sets and on young ones.
+//! Ttls of up to 31 days, on old sets and on young ones.
 
 use rustix::process::Signal;
 use support::{Action, Fleet, Kind, Proxy, ScriptedNode, Value, eventually, unique_key};
-use tokio::io::AsyncReadExt as _;
 
 use super::steps::{command, fails, quietly, ran};
 use super::{ended, output, rig, run, signal};
@@ -26,7 +25,7 @@ fn granting() -> ScriptedNode {
     proxy
 }
 
-async fn ttl_ms(proxy: &Proxy, key: &str) -> i64 {
+pub(super) async fn ttl_ms(proxy: &Proxy, key: &str) -> i64 {
     proxy.command(&["RINSPECT", key]).await.field("ttl").map_or(0, Value::integer)
 }
 
@@ -114,33 +113,21 @@ async fn no_step_succeeds_with_less_than_its_ttl_on_a_young_set() {
 }
 
 #[tokio::test]
-async fn a_stopped_run_leaves_the_whole_hold() {
-    let (proxy, key) = (&rig().await.proxy, unique_key("long"));
-    stop_before_hold(proxy, &key).await;
-    eventually(async || ttl_ms(proxy, &key).await > DAY_MS / 2, "the extension").await;
-    assert!(ttl_ms(proxy, &key).await <= 23 * DAY_MS / 24 + 10_000);
-}
-
-#[tokio::test]
-async fn a_stopped_run_renews_its_hold_while_a_young_set_cuts_it() {
+async fn a_young_set_starts_no_job_that_may_have_run() {
     let (_fleet, proxy) = young_set().await;
-    stop_before_hold(&proxy, "job").await;
+    let address = proxy.address();
 
-    // `run` has exited, so its keeper sends these. The first may have been in flight.
-    let before = proxy.counter("rextend_extended").await;
-    eventually(async || proxy.counter("rextend_extended").await >= before + 2, "renewals in the background").await;
-    assert!(ttl_ms(&proxy, "job").await > 0);
+    for option in ["--once-per", "--hold"] {
+        let ended = ended(run(&address, &[option, "1d", "--ttl", "6s", "job", "echo", "ran"])).await;
+        fails(&ended, 69, &format!("the job is not started, since it may have run already: {YOUNG}"));
+    }
+    // A quarantine outlasts a short period.
+    assert_eq!(
+        quietly(&ended(run(&address, &["--once-per", "6s", "--ttl", "6s", "brief", "echo", "ran"])).await),
+        "ran"
+    );
 
-    // This ends the keeper.
-    quietly(&ran(&proxy.address(), &["break", "--yes", "job"]).await);
-}
-
-/// Terminates a `run --hold 23h` whose job then succeeds.
-async fn stop_before_hold(proxy: &Proxy, key: &str) {
-    let script = "trap 'exit 0' TERM; echo; while :; do sleep 0.05; done";
-    let words = ["--ttl", "6s", "--hold", "23h", key, "sh", "-c", script];
-    let mut job = run(&proxy.address(), &words).spawn().expect("it starts");
-    job.stdout.as_mut().expect("it is piped").read_u8().await.expect("the job begins");
-    signal(&job, Signal::TERM);
-    assert!(job.wait().await.expect("it exits").success());
+    quietly(&ran(&address, &["primaries", "begin", "--now", "--yes"]).await);
+    eventually(async || proxy.counter("young_seconds").await == 0, "an old set").await;
+    assert_eq!(quietly(&ended(run(&address, &["--once-per", "1d", "job", "echo", "ran"])).await), "ran");
 }

@@ -4,6 +4,8 @@ use std::collections::HashSet;
 
 use support::unique_key;
 
+use super::long_ttls::ttl_ms;
+use super::steps::{quietly, ran};
 use super::{Ended, ended, rig, run};
 use crate::common::{PROXY, granted};
 
@@ -54,8 +56,7 @@ async fn parallel_nested_runs_take_turns() {
 
 #[tokio::test]
 async fn a_nested_hold_delays_no_other_step() {
-    let script = r#"begun=$(mktemp -u); mkfifo "$begun"; $RUN --hold 10m "$KEY" sh -c "echo first; echo > $begun" &
-        cat "$begun" > /dev/null; rm "$begun"; $RUN "$KEY" echo second; kill $!"#;
+    let script = r#"$RUN --hold 10m "$KEY" echo first; $RUN "$KEY" echo second"#;
     assert_eq!(lines(&under_lock("", script).await), ["first", "second"]);
 }
 
@@ -176,4 +177,21 @@ async fn an_inherited_token_counts_only_while_it_holds_the_lock() {
     granted(&rig.proxy.command(&["RLOCK", &key, "60000"]).await);
     assert_eq!(inherits().await, Some(75));
     assert_eq!(under_lock("", r#"env -u REDLOCK_TOKEN $RUN "$KEY" true"#).await.status, Some(75));
+}
+
+#[tokio::test]
+async fn run_joins_the_lock_of_a_token_from_lock() {
+    let (address, key) = (rig().await.proxy.address(), unique_key("pipeline"));
+    let printed = quietly(&ran(&address, &["lock", "--ttl", "1h", "--fence", &key]).await);
+    let show = ["sh", "-c", r#"echo "$REDLOCK_TOKEN"; echo "$REDLOCK_FENCE""#];
+
+    // A job with another lock takes that itself, and passes the token on.
+    for outer in [&[][..], &[&format!("{key}-other"), PROXY, "run"]] {
+        let mut step = run(&address, &[outer, &["--fence", &key], &show].concat());
+        step.env("REDLOCK_TOKEN", format!("{printed}\r\n"));
+        assert_eq!(quietly(&ended(step).await), printed);
+    }
+
+    assert!(ttl_ms(&rig().await.proxy, &key).await > 3_000_000, "the lock is neither released nor shortened");
+    assert_eq!(ended(run(&address, &[&key, "true"])).await.status, Some(75));
 }

@@ -33,7 +33,7 @@ async fn command_sees_lock_and_its_status_is_returned() {
 }
 
 #[tokio::test]
-async fn taken_lock_exits_silently_with_75() {
+async fn only_a_skip_without_a_wait_is_silent() {
     let (rig, key) = (rig().await, unique_key("run"));
     granted(&rig.proxy.command(&["RLOCK", &key, "60000"]).await);
     let refused =
@@ -43,7 +43,11 @@ async fn taken_lock_exits_silently_with_75() {
     let shown = format!("redlock-proxy run: {key}: {}: holder ", printed::HELD);
     let verbose = ended(run(&rig.proxy.address(), &["-v", &key, "echo", "x"])).await;
     assert_eq!((verbose.status, verbose.errors.starts_with(&shown)), (Some(75), true), "{verbose:?}");
-    assert_eq!(ended(run(&rig.proxy.address(), &["--wait", "300ms", &key, "echo", "x"])).await, refused(75, ""));
+
+    // A job that has waited in vain is a failure.
+    let expired = ended(run(&rig.proxy.address(), &["--wait", "300ms", &key, "echo", "x"])).await;
+    assert_eq!((expired.status, expired.errors.lines().count()), (Some(75), 1), "{expired:?}");
+    assert!(expired.errors.starts_with(&shown), "{expired:?}");
 }
 
 #[tokio::test]
@@ -96,40 +100,6 @@ async fn shared_runs_are_concurrent_and_block_an_exclusive_one() {
     assert_eq!(ended(run(&rig.proxy.address(), &[&key, "true"])).await.status, Some(75));
     drop(reader.stdin.take());
     assert_eq!(ended(run(&rig.proxy.address(), &["--wait", "10s", &key, "true"])).await.status, Some(0));
-}
-
-#[tokio::test]
-async fn hold_keeps_the_lock_after_a_quick_command() {
-    let (rig, key) = (rig().await, unique_key("run"));
-    let other = another_proxy(rig).await;
-    let begun = Instant::now();
-    let mut first =
-        run(&rig.proxy.address(), &["--ttl", "3s", "--hold", "5s", "--hold-on-failure", "0", &key, "echo", "done"]);
-    let first = first.spawn().expect("it starts");
-    let is_held = async || match rig.proxy.command(&["RINSPECT", &key]).await {
-        Value::Array(fields) => fields.get(1) == Some(&Value::bulk("held")),
-        _ => false,
-    };
-    eventually(is_held, "the lock to be taken").await;
-    // The hold outlasts the TTL, and also applies to clients of other proxies.
-    let second = ended(run(&other.address(), &["--wait", "30s", &key, "true"])).await;
-    assert_eq!(second.status, Some(0));
-    assert!(begun.elapsed().as_secs() >= 5);
-    let first = output(first).await;
-    assert_eq!((first.status, first.output.as_str()), (Some(0), "done\n"));
-}
-
-#[tokio::test]
-async fn a_failed_job_ends_its_hold_early() {
-    let address = rig().await.proxy.address();
-    let cases: [(&[&str], &str, i32); 2] = [(&[], "exit 3", 3), (&["--timeout", "100ms"], "exec sleep 600", 124)];
-    for (options, job, status) in cases {
-        let (key, begun) = (unique_key("run"), Instant::now());
-        let words = [options, &["--hold", "23h", "--hold-on-failure", "2s", &key, "sh", "-c", job]].concat();
-        assert_eq!(ended(run(&address, &words)).await.status, Some(status));
-        assert!(begun.elapsed().as_secs() >= 2, "a late host would have repeated the job");
-        assert_eq!(ended(run(&address, &[&key, "true"])).await.status, Some(0));
-    }
 }
 
 #[tokio::test]
@@ -251,7 +221,7 @@ async fn on_lost_hook_runs_only_when_the_lock_is_lost() {
     let (rig, tools, key) = (rig().await, Tools::new(), unique_key("run"));
     let hook = r#"echo "lost $REDLOCK_KEY $REDLOCK_TOKEN""#;
     let options = ["--ttl", "3s", "--grace", "1s", "--on-lost", hook];
-    // A lock that is lost cannot be held, so `run` does not wait for the hold.
+    // A lock that is lost cannot be held, so `run` leaves no hold.
     let held = [&options[..], &["--hold", "1h"]].concat();
     let first = tools.run(&rig.proxy.address(), &held, &key, "echo $REDLOCK_TOKEN; tool; true").spawn();
     tools.wait_for("begun", 1).await;
@@ -261,6 +231,7 @@ async fn on_lost_hook_runs_only_when_the_lock_is_lost() {
     // The hook's output goes to stderr, because stdout belongs to the command.
     let Ended { status, output: token, errors } = output(first.expect("it starts")).await;
     assert_eq!((status, errors.contains(&format!("lost {key} {token}"))), (Some(70), true), "{token}: {errors}");
+    assert_eq!(rig.fleet.holding(format!("{key}#done")).await, 0);
     let quiet = tools.run(&rig.proxy.address(), &options, &key, "exit 3");
     assert_eq!(ended(quiet).await, Ended { status: Some(3), output: String::new(), errors: String::new() });
 }

@@ -145,6 +145,6 @@ async fn an_address_that_lacks_its_password_is_named() {
 
     first.refuse();
     let failed = ran(&["run", &key, "true"], &wrong).await;
-    let causes = [format!("{}: ", first.address()), format!("{second}: NOAUTH")];
+    let causes = [format!("{}: ", first.address()), format!("NOAUTH Authentication required. (from {second};")];
     assert!(causes.iter().all(|cause| failed.errors.contains(cause)), "{failed:?}");
 }

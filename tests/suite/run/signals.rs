@@ -1,10 +1,12 @@
-//! Which processes a signal reaches, and what happens to the lock when `run` is stopped during `--hold`.
+//! Which processes a signal reaches, and what a stopped `run` leaves of `--hold`.
 
-use std::time::{Duration, Instant};
+use std::process::Stdio;
 
 use rustix::process::Signal;
 use support::{eventually, unique_key};
+use tokio::process::{Child, Command};
 
+use super::long_ttls::ttl_ms;
 use super::tree::{Tools, keeper, kill};
 use super::{ended, lives, output, rig, run, signal};
 
@@ -108,64 +110,63 @@ async fn process_without_its_main_thread_is_ended() {
     }
 }
 
-/// The state of the job at the moment when the test signals `redlock-proxy run`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Job {
-    Running,
-    Exited,
-}
+#[tokio::test]
+async fn a_stopped_run_leaves_the_whole_hold_and_no_process() {
+    let proxy = &rig().await.proxy;
+    for one in [Signal::TERM, Signal::HUP, Signal::KILL] {
+        let (tools, key) = (Tools::new(), unique_key("run"));
+        let options = ["--hold", "23h", "--hold-on-failure", "23h"];
+        let first = tools.run(&proxy.address(), &options, &key, "exec tool").spawn().expect("it starts");
+        tools.wait_for("begun", 1).await;
+        tools.finish();
 
-/// Starts a job under `redlock-proxy run` with `options`, sends the signal `one` to `run`, and waits for `run` to exit.
-/// `job` selects whether the job is still running when the signal is sent.
-async fn interrupt(options: &[&str], key: &str, job: Job, one: Signal) {
-    let (rig, tools) = (rig().await, Tools::new());
-    let mut first = tools.run(&rig.proxy.address(), options, key, "exec tool").spawn().expect("it starts");
-    let process = tools.wait_for("begun", 1).await.remove(0);
-    tools.finish();
-    if job == Job::Exited {
-        kill(&process, Signal::TERM);
-        eventually(async || !lives(&process), "the job to end").await;
-    }
-    let keeper = keeper(&first);
-    signal(&first, one);
-    let id = first.id().expect("it was not waited for").to_string();
-    eventually(async || !lives(&id), "run to end").await;
-    first.wait().await.expect("it has exited");
-    if options.contains(&"1h") {
+        let keeper = keeper(&first);
+        signal(&first, one);
+        output(first).await;
         eventually(async || !lives(&keeper), "the keeper to end").await;
+
+        let hours = ttl_ms(proxy, &format!("{key}#done")).await / 3_600_000;
+        assert_eq!(hours, 22, "{one:?}");
+        assert_eq!(ended(run(&proxy.address(), &["--hold", "23h", &key, "true"])).await.status, Some(75));
     }
 }
 
-#[tokio::test]
-async fn stopped_run_leaves_the_lock_for_the_hold() {
-    let rig = rig().await;
-    for (job, one) in [
-        (Job::Running, Signal::TERM),
-        (Job::Exited, Signal::TERM),
-        (Job::Running, Signal::HUP),
-        (Job::Running, Signal::KILL),
-    ] {
-        let key = unique_key("run");
-        interrupt(&["--ttl", "10s", "--hold", "1h"], &key, job, one).await;
-        let mut longest = 0;
-        for server in rig.fleet.iter() {
-            longest = longest.max(server.connect().await.call(&["PTTL", &key]).await.integer());
-        }
-        assert!(longest > 10_000, "{one:?}, {job:?}: extended beyond the ttl, but {longest} ms are left");
-        assert_eq!(ended(run(&rig.proxy.address(), &[&key, "true"])).await.status, Some(75));
-    }
+/// Sends SIGTERM to `processes` from one that is named `sender`, and stays until it is dropped.
+async fn terminate_as(tools: &Tools, sender: &str, processes: &[&str]) -> Child {
+    tools.add(sender, "#!/bin/sh\nkill -TERM \"$@\"\necho sent >> \"${0%/*}/log\"\nread -r line\n");
+    let mut command = Command::new(tools.file(sender));
+    let sender = command.args(processes).stdin(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts");
+    tools.wait_for("sent", 1).await;
+    sender
+}
+
+fn is_pending(process: &str) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
+    !status.contains("ShdPnd:\t0000000000000000")
 }
 
 #[tokio::test]
-async fn lock_of_a_stopped_run_ends_with_the_hold() {
-    let rig = rig().await;
-    // The hold ends before the ttl, or after it.
-    let both = ["60s", "2s"].map(async |ttl| {
-        let (key, begun) = (unique_key("run"), Instant::now());
-        interrupt(&["--ttl", ttl, "--hold", "4s"], &key, Job::Running, Signal::TERM).await;
-        let next = ended(run(&rig.proxy.address(), &["--wait", "30s", &key, "true"])).await;
-        assert_eq!(next.status, Some(0), "--ttl {ttl}");
-        assert!(begun.elapsed() >= Duration::from_secs(4), "--ttl {ttl}");
-    });
-    futures_util::future::join_all(both).await;
+async fn stopping_a_unit_signals_the_job_once() {
+    let address = rig().await.proxy.address();
+    // The test's own signal to the job is left out, so each one that arrives has been forwarded.
+    for (sender, signals_keeper, expected) in
+        [("systemd", true, &["USR2"][..]), ("systemd", false, &["TERM", "USR2"]), ("pkill", true, &["TERM", "USR2"])]
+    {
+        let (tools, key) = (Tools::new(), unique_key("run"));
+        tools.add("server", SERVER);
+        let first = tools.run(&address, &[], &key, "exec server").spawn().expect("it starts");
+        tools.wait_for("begun", 1).await;
+
+        let (own, keeper) = (first.id().expect("it runs").to_string(), keeper(&first));
+        let processes = if signals_keeper { vec![&*keeper, &own] } else { vec![&*own] };
+        let sender = terminate_as(&tools, sender, &processes).await;
+
+        // Signals are forwarded in their order, once `run` has read them.
+        eventually(async || !is_pending(&own), "`run` to receive it").await;
+        signal(&first, Signal::USR2);
+        eventually(async || tools.with("got").contains(&"USR2".to_owned()), "the last signal").await;
+        tools.wait_for("got", expected.len()).await;
+        drop(sender);
+        assert_eq!(tools.with("got"), expected);
+    }
 }

@@ -68,7 +68,7 @@ async fn lock_takes_every_kind_of_lock_that_run_does() {
             outputs.push(quietly(&ran(&address, &[&["lock", &key], options].concat()).await));
         }
         let rival = if options == ["--shared"] { &[] } else { options };
-        let holder = if holders > 1 { "(one of 2, expires in" } else { "(expires in" };
+        let holder = if holders > 1 { "(one of 2; expires in" } else { "(expires in" };
         fails(&ran(&address, &[&["lock", &key], rival].concat()).await, 75, holder);
         for output in outputs {
             assert_eq!(output.lines().count(), lines, "{output}");
@@ -221,8 +221,8 @@ async fn the_recipes_hold_the_lock_until_their_last_step() {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/recipes.md")).expect("it exists");
     let blocks = page.split("tests/suite/run/steps.rs runs it -->\n```sh\n").skip(1);
     let blocks: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).collect();
-    assert_eq!(blocks.len(), 2);
-    for (block, key) in blocks.into_iter().zip(["staging", "reboot"]) {
+    assert_eq!(blocks.len(), 3);
+    for (block, key) in blocks.into_iter().zip(["deploy", "staging", "reboot"]) {
         let tools = Tools::new();
         for name in ["./deploy", "./smoke-test", "./drain", "./wait-until-healthy", "systemctl"] {
             tools.add(name, "#!/bin/sh\n");
@@ -230,15 +230,67 @@ async fn the_recipes_hold_the_lock_until_their_last_step() {
         std::os::unix::fs::symlink(PROXY, tools.file("redlock-proxy")).expect("a link");
         // An empty line separates the steps, each of which gets its own shell.
         let mut steps: Vec<&str> = block.split("\n\n").collect();
-        // The first step is retried.
-        steps.insert(0, steps[0]);
+        if steps[0].contains("--take-over") {
+            steps.insert(0, steps[0]);
+        }
         for (number, step) in steps.iter().enumerate() {
             let mut shell = Command::new("sh");
             shell.args(["-euc", step]).current_dir(tools.file("")).env("PATH", tools.path());
             shell.env("REDLOCK_PROXY_URL", proxy.address()).env("STATE_DIRECTORY", ".").env("CI_PIPELINE_ID", "17");
-            shell.stdout(Stdio::piped()).stderr(Stdio::piped());
+            shell.env("USER", "ann").stdout(Stdio::piped()).stderr(Stdio::piped());
             quietly(&tokio::time::timeout(support::TIMEOUT, ended(shell)).await.expect("no step waits"));
             assert_eq!(fleet[0].exists(key).await, number + 1 < steps.len(), "{step}");
         }
+    }
+}
+
+#[tokio::test]
+async fn whoever_meets_a_freeze_sees_who_why_and_until_when() {
+    let (address, key) = (rig().await.proxy.address(), unique_key("deploy"));
+    let step = async |words: &[&str]| ran(&address, words).await;
+    assert_eq!(quietly(&step(&["inspect", &key]).await), "free");
+
+    let reason = "release freeze, ask ops@ (it's 100% \u{fc}ber $5)";
+    let token = quietly(&step(&["lock", "--ttl", "3d", "--owner", "ann", "--reason", reason, &key]).await);
+    assert!(!token.contains([' ', '\'', '$', '(']), "{token}");
+
+    let shown = format!("({reason}; until 20");
+    for words in [&["lock", &key][..], &["run", "--wait", "1ms", &key, "true"], &["run", "-v", &key, "true"]] {
+        let refused = step(words).await;
+        fails(&refused, 75, &shown);
+        assert!(refused.errors.contains(": ann/"), "{refused:?}");
+    }
+    let Ended { status, output, errors } = step(&["inspect", &key]).await;
+    assert_eq!((status, errors.as_str()), (Some(75), ""));
+    assert!(output.starts_with("held by ann/") && output.contains(&shown), "{output}");
+    assert!(quietly(&step(&["locks", &key]).await).contains("release freeze, ask ops"));
+
+    quietly(&step(&["unlock", &key, &token]).await);
+    assert_eq!(quietly(&step(&["inspect", &key]).await), "free");
+    fails(&step(&["lock", "--reason", &"x".repeat(200), &key]).await, 64, "bytes too long");
+}
+
+#[tokio::test]
+async fn inspect_calls_no_lock_free_without_a_quorum() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(patient(fleet.addresses())).await;
+    fleet[0].kill();
+    assert_eq!(quietly(&ran(&proxy.address(), &["inspect", "job"]).await), "free");
+    fleet[1].kill();
+    fails(&ran(&proxy.address(), &["inspect", "job"]).await, 69, "cannot tell whether job is held");
+}
+
+#[tokio::test]
+async fn an_error_of_several_proxies_is_printed_once() {
+    let proxies = [scripted(), scripted()];
+    for (proxy, seconds) in proxies.iter().zip([58, 59]) {
+        proxy.on("RLOCK", Action::error(&format!("NOQUORUM new set: no lock is granted for {seconds} s")));
+        proxy.on("AUTH", Action::error("WRONGPASS invalid username-password pair"));
+    }
+
+    for (prefix, error) in [("", "NOQUORUM"), ("redis://:wrong@", "WRONGPASS")] {
+        let addresses = proxies.each_ref().map(|proxy| format!("{prefix}{}", proxy.address())).join(",");
+        let ended = ran(&addresses, &["run", "job", "true"]).await;
+        assert_eq!((ended.status, ended.errors.matches(error).count()), (Some(69), 1), "{ended:?}");
     }
 }

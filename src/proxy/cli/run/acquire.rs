@@ -8,7 +8,6 @@
 //! Without `--wait`, a wrong address fails after 5 s, or after up to 30 s if it does not answer.
 
 use std::future::pending;
-use std::os::unix::process::parent_id;
 use std::time::Duration;
 
 use redlock_proxy_client::protocol::{
@@ -16,15 +15,16 @@ use redlock_proxy_client::protocol::{
     short_wait,
 };
 use redlock_proxy_client::{Error, Lock};
-use redlock_resp::Answer;
 use tokio::time::sleep;
 
 use super::client::{Connection, Failure, Link, LockClient, current, now, value};
+use super::holder;
 use super::liveness::{Probes, probe};
 use super::options::RequestArgs;
 use crate::cli::args::shown;
-use crate::cli::proxy::{Fields, Status, duration, printable};
-use crate::limits::{RUN_CONNECT_TIMEOUT, RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT};
+use crate::cli::proxy::Status;
+use crate::command::reason;
+use crate::limits::{OWNER_BYTES, RUN_DECISION_TIMEOUT, RUN_TTL_DEFAULT};
 
 const HELD: &str = "another client holds the lock";
 /// How long a request at an in-process proxy waits before the holder is named.
@@ -38,8 +38,8 @@ pub(super) struct Request<'a> {
     /// Whether `--owner` identifies the holder, rather than being a label.
     pub(super) takes_over: bool,
     pub(super) options: &'a RequestArgs,
-    /// Whether to find out who holds the lock if it is refused. That costs a request, so it is done only for a message
-    /// that will be shown.
+    /// Whether to find out who holds the lock before a wait, or if it is refused without one. That costs a request, so it
+    /// is done only for a message that will be shown.
     pub(super) names_holder: bool,
     /// Whether the proxy is in this process.
     pub(super) is_direct: bool,
@@ -47,12 +47,20 @@ pub(super) struct Request<'a> {
 
 impl Request<'_> {
     pub(super) fn lock(&self) -> Lock {
-        let lock = Lock::new(self.key).ttl(self.times.ttl);
-        match self.options.permits {
-            Some(total) => lock.permits(total),
-            None if self.options.fence => lock.fenced(),
-            None if self.options.shared => lock.shared(),
-            None => lock,
+        let lock = self.options.lock(self.key).ttl(self.times.ttl);
+        if self.options.fence { lock.fenced() } else { lock }
+    }
+
+    /// Returns the owner, or the part of it that precedes a random suffix.
+    fn owner(&self) -> Result<String, Failure> {
+        const SUFFIX_BYTES: usize = 17;
+
+        let label = self.options.label();
+        let Some(reason) = self.options.reason.as_deref().filter(|reason| !reason.is_empty()) else { return Ok(label) };
+        let owner = reason::owner_with(&label, reason);
+        match (owner.len() + SUFFIX_BYTES).saturating_sub(OWNER_BYTES) {
+            0 => Ok(owner),
+            excess => Err(Failure::Invalid(format!("--reason is {excess} bytes too long: shorten it, or --owner"))),
         }
     }
 
@@ -107,7 +115,7 @@ async fn retry(
     let mut strategy = ProbedWait { request, lock, began: now(), deadline, max_wait, probes, watched: None, on_wait };
 
     // A mere label gets a random suffix, or two processes with the same label would take the lock over from each other.
-    let label = label(request);
+    let label = request.owner()?;
     let prefix = format!("{label}/");
     let owners = if request.takes_over { Owners::Fixed(&label) } else { Owners::Unique(&prefix) };
 
@@ -205,38 +213,14 @@ impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
     }
 }
 
-/// Returns `--owner`, or its default.
-fn label(request: &Request<'_>) -> String {
-    let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-    // The parent is `run` itself for its keeper, and the script that goes on to hold the lock for `lock`.
-    let process = || if request.takes_over { host() } else { format!("{}:{}", host(), parent_id()) };
-    request.options.owner.clone().unwrap_or_else(process)
-}
-
-/// Returns the message for a lock that was refused. It names the holder if `RINSPECT` shows one: the lock may have been
-/// released in the meantime, or the user may lack the permission.
+/// Returns the message for a lock that was refused.
 async fn refusal(client: &mut LockClient, request: &Request<'_>) -> String {
-    let named = if request.names_holder { holder(client, request).await } else { None };
+    let is_shown = request.names_holder || request.options.waits();
+    let named = if is_shown { holder(client, request).await } else { None };
     named.unwrap_or_else(|| HELD.to_owned())
 }
 
 /// Returns the message that names the holder.
 async fn holder(client: &mut LockClient, request: &Request<'_>) -> Option<String> {
-    let (proxy, connection) = current(client);
-    let reply = connection.ask(proxy, &["RINSPECT", request.key], RUN_CONNECT_TIMEOUT).await.ok()?;
-    Some(format!("{HELD}: {}", describe_holder(&reply)?))
-}
-
-/// Describes the holder in a reply to `RINSPECT`, such as `web-1/3f2a… (expires in 29.7 s)`.
-fn describe_holder(reply: &Answer) -> Option<String> {
-    let fields = Fields::of(reply).ok()?;
-    let text = |name| fields.bytes(name).map(|text| printable(text));
-    let number = |name| fields.number(name);
-    let name = text("owner").or_else(|| Some(format!("holder {}", text("holder")?)))?;
-    let details = [
-        number("holders").filter(|holders| *holders > 1).map(|holders| format!("one of {holders}")),
-        text("session").map(|client| format!("client {client}")),
-        Some(number("ttl").map_or("never expires".to_owned(), |ttl| format!("expires in {}", duration(ttl)))),
-    ];
-    Some(format!("{name} ({})", details.into_iter().flatten().collect::<Vec<_>>().join(", ")))
+    Some(format!("{HELD}: {}", holder::find(client, request.key).await?))
 }

@@ -38,12 +38,22 @@ const TCP: Tcp = Tcp {
 pub(super) enum Failure {
     /// Another client holds the lock, and the time to wait for it is up.
     Refused(String),
+    /// The job has run already.
+    Done(String),
     /// The token does not hold the lock.
     Lost(String),
     /// No proxy could serve the request.
     Unavailable(String),
     /// The request is invalid: a proxy address is malformed, or the proxy rejects the key or the durations.
     Invalid(String),
+}
+
+impl Failure {
+    pub(super) fn into_text(self) -> String {
+        let (Self::Refused(text) | Self::Done(text) | Self::Lost(text) | Self::Unavailable(text) | Self::Invalid(text)) =
+            self;
+        text
+    }
 }
 
 impl From<Error> for Failure {

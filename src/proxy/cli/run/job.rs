@@ -19,7 +19,7 @@ use super::keeper::{Order, Report};
 use super::nesting::JobLocks;
 use super::options::RunArgs;
 use super::renewal::KeptLock;
-use super::signals::{SignalHistory, is_shutdown, is_terminating};
+use super::signals::{Sender, SignalHistory, is_shutdown, is_terminating};
 use super::{LOST, RunEnd, TIMED_OUT};
 use crate::cli::args::shown;
 use crate::limits::{RUN_KILL_RETRY, RUN_POLL_INTERVAL, RUN_STRAGGLER_TIMEOUT};
@@ -87,7 +87,7 @@ impl<'a> Job<'a> {
 
     /// Supervises the user's command until it and all its descendants have exited, and terminates them if the lock is
     /// lost or `--timeout` expires. Returns how `run` must exit.
-    pub(super) async fn follow(mut self, held_since: Moment) -> RunEnd {
+    pub(super) async fn follow(mut self) -> RunEnd {
         self.report(Report::Started { process: self.command.process() });
         loop {
             self.poll_command();
@@ -95,7 +95,11 @@ impl<'a> Job<'a> {
             if let Some((end, _)) = self.ended
                 && self.command.is_over()
             {
-                return self.finish(end, held_since);
+                return match self.lock.end_job() {
+                    Some(StopCause::Lock) => LOST,
+                    Some(StopCause::Time) => TIMED_OUT,
+                    None => end,
+                };
             }
             while let Some(step) = self.lock.poll() {
                 match step {
@@ -123,17 +127,6 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Starts the hold after the job has ended with `end`, and returns how `run` must exit.
-    fn finish(&mut self, end: RunEnd, held_since: Moment) -> RunEnd {
-        let end = match self.lock.end_job() {
-            Some(StopCause::Lock) => LOST,
-            Some(StopCause::Time) => TIMED_OUT,
-            None => end,
-        };
-        self.lock.hold_until(held_since.after(self.run.hold_for(end)));
-        end
-    }
-
     fn poll_command(&mut self) {
         // Several SIGCHLD signals may be coalesced into one.
         while let Some(change) = self.command.change() {
@@ -156,8 +149,8 @@ impl<'a> Job<'a> {
         // The command may have exited since the last check.
         self.poll_command();
         match order {
-            Some(Order::Signal { signal, from_terminal }) => self.forward(signal, from_terminal),
-            Some(Order::Start { .. } | Order::Release) => {}
+            Some(Order::Signal { signal, sender }) => self.forward(signal, sender == Sender::Terminal),
+            Some(Order::Start { .. }) => {}
             // `run` was killed. No process of the job may outlive the lock.
             None => {
                 self.is_orphaned = true;

@@ -42,17 +42,17 @@ use rustix::net::{
     recvmsg, sendmsg,
 };
 use rustix::process::{Pid, Signal};
-use tokio::signal::unix::Signal as Listener;
 use tokio::sync::{mpsc, oneshot};
 
 use super::acquire::Request;
-use super::client::{Failure, LockClient, now, open};
+use super::client::{Failure, LockClient, open};
 use super::command::CommandSetup;
+use super::done::{DueJob, Start, unrecorded};
 use super::job::Job;
 use super::nesting::enter;
 use super::options::RunArgs;
 use super::renewal::KeptLock;
-use super::signals::ignore_termination;
+use super::signals::{KeeperSignals, Sender};
 use super::{LOST, RunEnd};
 use crate::cli::Exit;
 use crate::cli::args::{Arguments, Command};
@@ -86,7 +86,6 @@ pub(in crate::cli) fn keep() -> Exit {
 struct Keeper {
     run: RunArgs,
     times: JobTimes,
-    orders: mpsc::Receiver<Order>,
     reports: mpsc::UnboundedSender<Report>,
     /// Completes when the background thread that sends status messages to the parent `run` process has written all of
     /// them.
@@ -96,33 +95,47 @@ struct Keeper {
 impl Keeper {
     fn new(run: RunArgs, times: JobTimes) -> Self {
         let (reports, written) = write_reports();
-        Self { run, times, orders: read_orders(), reports, written }
+        Self { run, times, reports, written }
     }
 
     /// The main task of the child process of `redlock-proxy run`: acquires the lock, runs the user's command, releases
     /// the lock, and flushes its status messages to the parent. `streams` become the command's standard streams.
-    async fn run(mut self, streams: [OwnedFd; 3]) {
+    async fn run(self, streams: [OwnedFd; 3]) {
         // A service manager signals all processes of a service, but the keeper must keep running until the command has
         // ended.
-        let terminate = ignore_termination();
-        if let Err(report) = self.serve(streams, terminate).await {
-            self.report(report);
+        let orders = without_unit_signals(read_orders(), KeeperSignals::listen());
+        if let Err(failure) = self.serve(streams, orders).await {
+            self.report(cannot_ask(failure).into());
         }
         // Flush the reports before exiting. The write fails rather than blocks if `run` has exited.
         drop(self.reports);
         let _ = self.written.await;
     }
 
-    /// Acquires the lock, runs the user's command and gives the lock up. `terminate` receives this process's SIGTERM.
-    /// If no client can be created, the error is the report that tells the parent process why.
-    async fn serve(&mut self, streams: [OwnedFd; 3], terminate: Option<Listener>) -> Result<(), Report> {
+    /// Acquires the lock, runs the user's command and gives the lock up. Fails only if no client can be created.
+    async fn serve(&self, streams: [OwnedFd; 3], mut orders: mpsc::Receiver<Order>) -> Result<(), Failure> {
+        let start = Start::now(&self.run);
         // The logger is never dropped, and must not keep the channel open.
         let reports = self.reports.downgrade();
         forward_notices(move |text| _ = reports.upgrade().map(|reports| reports.send(Report::Notice { text })));
-        let (client, embedded) = open(&self.run.source).await?;
-        if let Err(failure) = Box::pin(self.hold(client, streams, terminate)).await {
-            self.report(failure.into());
+        let (mut client, embedded) = open(&self.run.source).await?;
+
+        let mut lock = KeptLock::new(self.reports.clone());
+        let names_holder = self.run.verbose || streams[2].is_terminal();
+        let admitted = tokio::select! {
+            biased;
+            // `run` exited before the job could start. Closing the connection withdraws any grant in flight.
+            _ = orders.recv() => None,
+            admitted = Box::pin(self.admit(&mut client, &mut lock, start, names_holder)) => Some(admitted),
+        };
+        match admitted {
+            Some(Ok(due)) => Box::pin(self.hold(&mut client, &mut lock, due, streams, &mut orders)).await,
+            Some(Err(failure)) => self.report(failure.into()),
+            None => {}
         }
+        drop(client);
+        lock.release().await;
+
         // A failed request also has withdrawals and notices to deliver.
         if let Some(embedded) = embedded {
             embedded.stop().await;
@@ -131,13 +144,14 @@ impl Keeper {
         Ok(())
     }
 
-    async fn hold(
-        &mut self,
-        mut client: LockClient,
-        streams: [OwnedFd; 3],
-        terminate: Option<Listener>,
-    ) -> Result<(), Failure> {
-        let names_holder = self.run.verbose || streams[2].is_terminal();
+    /// Acquires the lock, and checks that the job is due.
+    async fn admit(
+        &self,
+        client: &mut LockClient,
+        lock: &mut KeptLock,
+        start: Start,
+        names_holder: bool,
+    ) -> Result<Option<DueJob<'_>>, Failure> {
         let request = Request {
             key: &self.run.key,
             times: self.times,
@@ -146,40 +160,43 @@ impl Keeper {
             names_holder,
             is_direct: self.run.source.is_direct(),
         };
-        let notify = |text| _ = self.reports.send(Report::Notice { text });
-        let mut lock = KeptLock::new(self.reports.clone());
-        tokio::select! {
-            biased;
-            // `run` exited before the lock was acquired. Closing the connection withdraws any grant in flight.
-            _ = self.orders.recv() => return Ok(()),
-            entered = enter(&mut client, &request, self.run.inherit_permit, &mut lock, notify) => entered?,
-        }
+        let notify = |text| self.report(Report::Notice { text });
+        Box::pin(enter(client, &request, self.run.inherit_permit, lock, notify)).await.map_err(cannot_ask)?;
+        lock.renew_during(DueJob::check(client, &self.run, start, names_holder, notify)).await
+    }
 
-        // Read the clock before `run` learns of the lock, so that the hold never ends later here than it does in `run`.
-        let held_since = now();
+    /// Runs the job once `run` is ready for it, and records its end.
+    async fn hold(
+        &self,
+        client: &mut LockClient,
+        lock: &mut KeptLock,
+        due: Option<DueJob<'_>>,
+        streams: [OwnedFd; 3],
+        orders: &mut mpsc::Receiver<Order>,
+    ) {
         self.report(Report::Held { until: lock.until() });
+        let Some(Order::Start { group }) = lock.renew_during(orders.recv()).await else { return };
+        let report = self.work(lock, CommandSetup { streams, group }, orders).await;
 
-        if let Some(Order::Start { group }) = lock.renew_during(self.orders.recv()).await {
-            let report = self.work(&mut lock, CommandSetup { streams, group }, held_since).await;
-            self.report(report);
+        // This precedes the report, since in a container the keeper dies with `run`.
+        if let (Some(due), Report::Ended(end)) = (due, &report) {
+            let recorded = lock.while_valid(due.record(client, *end)).await;
+            if let Err(text) = recorded.unwrap_or_else(|| Err(unrecorded(lock.error()))) {
+                self.report(Report::Notice { text });
+            }
         }
-        lock.release_turn().await;
-
-        // `run` may want to keep the lock for longer than the command.
-        while !matches!(lock.renew_during(self.orders.recv()).await, Some(Order::Release) | None) {}
-        lock.release(terminate).await;
-        Ok(())
+        self.report(report);
     }
 
     /// Runs the user's command until it and all its descendants have exited, and returns the outcome.
-    async fn work(&mut self, lock: &mut KeptLock, setup: CommandSetup, held_since: Moment) -> Report {
+    async fn work(&self, lock: &mut KeptLock, setup: CommandSetup, orders: &mut mpsc::Receiver<Order>) -> Report {
         if !lock.start_job() {
             let text = format!("the lock cannot be kept, not starting the command: {}", lock.error());
             self.report(Report::Notice { text });
             return Report::Ended(LOST);
         }
-        match Job::start(&self.run, setup, lock, &mut self.orders, &self.reports) {
-            Ok(job) => Report::Ended(job.follow(held_since).await),
+        match Job::start(&self.run, setup, lock, orders, &self.reports) {
+            Ok(job) => Report::Ended(job.follow().await),
             Err(error) => Report::Unavailable { reason: error.to_string() },
         }
     }
@@ -188,6 +205,33 @@ impl Keeper {
         // The channel is closed once `run` is gone.
         let _ = self.reports.send(report);
     }
+}
+
+fn cannot_ask(failure: Failure) -> Failure {
+    match failure {
+        Failure::Lost(text) | Failure::Unavailable(text) => {
+            Failure::Unavailable(format!("cannot ask for the lock: {text}"))
+        }
+        other => other,
+    }
+}
+
+/// Passes `orders` on, except for the signals that systemd has sent to the job too.
+fn without_unit_signals(mut orders: mpsc::Receiver<Order>, mut signals: KeeperSignals) -> mpsc::Receiver<Order> {
+    let (sender, passed) = mpsc::channel(RUN_ORDERS);
+    tokio::spawn(async move {
+        while let Some(order) = orders.recv().await {
+            if let Order::Signal { signal, sender: Sender::Systemd } = order
+                && signals.is_for_whole_unit(signal).await
+            {
+                continue;
+            }
+            if sender.send(order).await.is_err() {
+                return;
+            }
+        }
+    });
+    passed
 }
 
 /// Spawns a thread that reads the parent `run` process's instructions from standard input, and returns the channel on
@@ -233,11 +277,8 @@ pub(super) fn arguments() -> [OsString; 1] {
 pub(super) enum Order {
     /// Start the user's command in the process group `group`, or in a new group if that is `None`.
     Start { group: Option<Pid> },
-    /// Forward this signal to the user's command. `from_terminal` is true if the terminal sent it, so that the whole
-    /// process group of `run` has already received it.
-    Signal { signal: Signal, from_terminal: bool },
-    /// Tells the keeper that the lock is no longer needed.
-    Release,
+    /// Forward this signal to the user's command, unless its sender has signalled that too.
+    Signal { signal: Signal, sender: Sender },
 }
 
 /// A message from the keeper to `run`.
@@ -249,10 +290,10 @@ pub(super) enum Report {
     Renewed { until: Moment },
     /// A renewal of the lock failed for this reason, and will be retried.
     RenewalFailed { reason: String },
-    /// The lock that `redlock-proxy run` held is lost: it has expired, was released, or has another holder.
-    Lost,
     /// Another client holds the lock, and the time to wait for it is up. The text names the holder, if known.
     Refused { text: String },
+    /// The job has run already.
+    Done { text: String },
     /// No proxy could serve the request for the lock, or the command could not be started.
     Unavailable { reason: String },
     /// The request is invalid: a proxy address is malformed, or the proxy rejects the key or the durations.
@@ -267,8 +308,7 @@ pub(super) enum Report {
     CommandExited,
     /// The user's command and all its descendants have exited. The lock has not been released yet.
     Ended(RunEnd),
-    /// The parent `redlock-proxy run` process may exit, because the lock has been released, has been extended to the
-    /// end of `--hold`, or is left to expire.
+    /// The parent `redlock-proxy run` process may exit, because the lock has been released or is left to expire.
     Released,
 }
 
@@ -276,6 +316,7 @@ impl From<Failure> for Report {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Refused(text) => Self::Refused { text },
+            Failure::Done(text) => Self::Done { text },
             Failure::Invalid(reason) => Self::Invalid { reason },
             Failure::Lost(reason) | Failure::Unavailable(reason) => Self::Unavailable { reason },
         }
@@ -286,10 +327,7 @@ impl Order {
     pub(super) fn encode(self) -> String {
         match self {
             Self::Start { group } => format!("start {}\n", group.map_or(0, |group| group.as_raw_nonzero().get())),
-            Self::Signal { signal, from_terminal } => {
-                format!("signal {} {}\n", signal.as_raw(), u8::from(from_terminal))
-            }
-            Self::Release => "release\n".to_owned(),
+            Self::Signal { signal, sender } => format!("signal {} {}\n", signal.as_raw(), sender as u8),
         }
     }
 
@@ -297,11 +335,10 @@ impl Order {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {
             ["start", group] => Some(Self::Start { group: Pid::from_raw(group.parse().ok()?) }),
-            ["signal", signal, terminal] => Some(Self::Signal {
+            ["signal", signal, sender] => Some(Self::Signal {
                 signal: Signal::from_named_raw(signal.parse().ok()?)?,
-                from_terminal: terminal == "1",
+                sender: *[Sender::Terminal, Sender::Systemd, Sender::Other].get(sender.parse::<usize>().ok()?)?,
             }),
-            ["release"] => Some(Self::Release),
             _ => None,
         }
     }
@@ -314,7 +351,7 @@ impl Report {
             Self::Held { until } => format!("held {}\n", until.as_micros()),
             Self::Renewed { until } => format!("renewed {}\n", until.as_micros()),
             Self::RenewalFailed { reason } => text("troubled", reason),
-            Self::Lost => "lost\n".to_owned(),
+            Self::Done { text: refusal } => text("done", refusal),
             Self::Refused { text: refusal } => text("refused", refusal),
             Self::Unavailable { reason } => text("unavailable", reason),
             Self::Invalid { reason } => text("wrong", reason),
@@ -336,7 +373,7 @@ impl Report {
             ["held", until] => Self::Held { until: moment(until)? },
             ["renewed", until] => Self::Renewed { until: moment(until)? },
             ["troubled", reason] => Self::RenewalFailed { reason: text(reason) },
-            ["lost"] => Self::Lost,
+            ["done", refusal] => Self::Done { text: text(refusal) },
             ["refused", refusal] => Self::Refused { text: text(refusal) },
             ["unavailable", reason] => Self::Unavailable { reason: text(reason) },
             ["wrong", reason] => Self::Invalid { reason: text(reason) },

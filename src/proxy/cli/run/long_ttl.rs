@@ -1,4 +1,4 @@
-//! Ttls of more than a minute, for locks that nothing renews: those of `lock` and `extend`, and the rest of a `--hold`.
+//! Ttls of more than a minute, for locks that nothing renews: those of `lock` and `extend`.
 //!
 //! A young set refuses such a ttl, except in an extension with `WITHIN`, which it cuts.
 
@@ -13,7 +13,7 @@ use crate::limits::RUN_STEP_TIMEOUT;
 /// The longest ttl that `lock` requests directly. A waiter whose host has vanished can still be granted that.
 pub(super) const FIRST_TTL: Duration = Duration::from_mins(1);
 
-const YOUNG_SET: &str = "NOQUORUM young set";
+pub(super) const YOUNG_SET: &str = "NOQUORUM young set";
 
 /// Extends a lock to the whole `ttl` or fails, and returns the proxy's reply. A passing failure is retried briefly.
 pub(super) async fn extend_fully(

@@ -1,4 +1,5 @@
-//! The variables in which a job learns of its lock, and how a nested `run` uses them to join the lock of an outer one.
+//! The variables in which a job learns of its lock, and how a nested `run` uses them to join the lock of an outer
+//! one, or of `lock`.
 //!
 //! A joined lock does not exclude the other jobs that have joined it, such as the parallel steps of `make -j`. So each of them also
 //! takes a *turn*: an ordinary lock, whose name is that of the joined one, [`TURN_SUFFIX`] and the joined holder. So a turn that a
@@ -62,6 +63,7 @@ impl JobLocks {
 
 /// A lock as the environment describes it.
 struct JobLock {
+    /// Empty if only the token is known, as after `lock`. It is then tried for every name.
     key: String,
     token: String,
     fence: Option<u64>,
@@ -81,10 +83,19 @@ impl JobLock {
 
 /// Returns the locks that this process runs under, innermost first. Unsetting the token hides all of them.
 fn inherited() -> Vec<JobLock> {
-    let (Ok(key), Ok(token)) = (env::var(KEY_VARIABLE), env::var(TOKEN_VARIABLE)) else { return Vec::new() };
-    let fence = env::var(FENCE_VARIABLE).ok().and_then(|fence| fence.parse().ok());
+    let given = env::var(TOKEN_VARIABLE).unwrap_or_default();
+    let Some(token) = token_in(&given).map(str::to_owned) else { return Vec::new() };
+    let key = env::var(KEY_VARIABLE).unwrap_or_default();
+    let fence = given.lines().nth(1).map(str::to_owned).or_else(|| env::var(FENCE_VARIABLE).ok());
+    let fence = fence.and_then(|fence| fence.trim().parse().ok());
+
     let outer = env::var(OUTER_VARIABLE).unwrap_or_default();
     [JobLock { key, token, fence }].into_iter().chain(outer.split(' ').filter_map(JobLock::decode)).collect()
+}
+
+/// Returns the token in `text`, which may be the whole output of `lock`, with its line ends and its fencing token.
+pub(super) fn token_in(text: &str) -> Option<&str> {
+    text.lines().next().map(str::trim_end).filter(|token| !token.is_empty())
 }
 
 /// Returns advice for a job that was refused a permit of a semaphore of which an outer job has one.
@@ -151,7 +162,7 @@ async fn join(
     inherits_permit: bool,
 ) -> Result<Option<HeldLock<Link>>, Failure> {
     let Request { key, times, options, .. } = *request;
-    for JobLock { token, fence, .. } in inherited().into_iter().filter(|lock| lock.key == key) {
+    for JobLock { token, fence, .. } in inherited().into_iter().filter(|lock| lock.key == key || lock.key.is_empty()) {
         let Ok(parsed) = Token::new(&token) else { continue };
         let has_other_size = parsed.semaphore_size().is_some_and(|size| Some(size) != options.permits.map(usize::from));
         let is_same_kind = parsed.is_permit() == options.permits.is_some() && !has_other_size;
@@ -166,7 +177,7 @@ async fn join(
         let extend = protocol::Command::Extend { lock: &lock, token: &token, ttl: times.ttl, within: None };
         let reply = client.request(extend, RUN_STEP_TIMEOUT, deadline).await?;
         let Value::Int(millis @ 0..) = reply else { continue };
-        let mismatch = |text: &str| Err(Failure::Invalid(format!("an outer `run` holds this lock {text}")));
+        let mismatch = |text: &str| Err(Failure::Invalid(format!("an outer `run` or `lock` holds this lock {text}")));
         if !is_same_kind {
             return mismatch("as another kind or size: give both the same --permits, or use another name");
         }

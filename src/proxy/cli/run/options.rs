@@ -1,15 +1,17 @@
 //! The options of `run` and their validation: consistent durations, and where to acquire the lock.
 
 use std::ffi::OsString;
+use std::os::unix::process::parent_id;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use redlock_proxy_client::Lock;
 use redlock_proxy_client::protocol::JobTimes;
 
 use super::RunEnd;
 use crate::cli::args::{SettingsArgs, VIA_HELP, duration, key_and_value, named_proxies, shown};
-use crate::limits::{PERMITS, RUN_GRACE_DEFAULT, RUN_MIN_TTL, RUN_TTL_DEFAULT};
+use crate::limits::{PERMITS, RUN_GRACE_DEFAULT, RUN_LONGEST_TTL, RUN_MIN_TTL, RUN_TTL_DEFAULT};
 
 const USAGE: &str = "\
 redlock-proxy run [OPTIONS] <KEY> -- <COMMAND>...
@@ -19,13 +21,13 @@ const AFTER_HELP: &str = "\
 The command's environment has REDLOCK_KEY, REDLOCK_TOKEN and, with --fence, REDLOCK_FENCE. Signals are forwarded to it. \
 A nested `run` of the same lock runs under the outer one's lock, and takes turns with its siblings; with --permits, it takes a permit of its own.
 
-Exit status: the command's own, and 128 + N when signal N ended it; 75 when another client holds the lock, 69 when no proxy \
-answers or no quorum of primaries does, 70 when the lock was lost and the command was terminated, 124 when --timeout expired, 64 when the \
+Exit status: the command's own, and 128 + N when signal N ended it; 75 when another client holds the lock or the job has \
+run already, 69 when no proxy answers or no quorum of primaries does, 70 when the lock was lost and the command was terminated, 124 when --timeout expired, 64 when the \
 options are invalid; 126 or 127 if the command cannot be run.
 
 Examples:
   redlock-proxy run backup -- pg_dump -f app.sql app
-  redlock-proxy run --hold 55s --timeout 10m report -- ./report    # from cron on every host: once per minute, not once per host
+  redlock-proxy run --once-per 1d --wait 1h --timeout 20m report -- ./report    # from cron on every host: once a day, not once per host
   redlock-proxy run --wait 30m --timeout 20m deploy -- ./deploy    # one after the other";
 
 /// The arguments of `redlock-proxy run`.
@@ -49,10 +51,14 @@ pub struct RunArgs {
     /// permit count as one
     #[arg(long, requires = "permits")]
     pub inherit_permit: bool,
-    /// Keep the lock for at least this long, even if the command exits sooner; `run` exits when the lock ends
+    /// Skip the job if it has succeeded in this period. TIME is the interval of the schedule, such as 1d. With --wait,
+    /// take over if another host's job fails
+    #[arg(long, value_name = "TIME", value_parser = period, conflicts_with_all = ["hold", "shared", "permits"])]
+    pub once_per: Option<Duration>,
+    /// Keep out other jobs with --hold for this long from the start, even if the command exits sooner
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub hold: Option<Duration>,
-    /// The longest that --hold lasts if the command fails, so that the failure is reported and the job can be repeated
+    /// The longest that --hold lasts if the command fails, so that the job can be repeated
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1m", requires = "hold")]
     pub hold_on_failure: Duration,
     /// Time between SIGTERM and SIGKILL when the command must end because its lock cannot be kept
@@ -102,6 +108,9 @@ pub struct RequestArgs {
     /// name still exclude each other
     #[arg(long, value_name = "NAME")]
     pub owner: Option<String>,
+    /// Why the lock is taken. Whoever is refused sees this, and so does `locks`
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
     /// Exit status when another client holds the lock
     #[arg(long, short = 'E', value_name = "STATUS", default_value_t = 75)]
     pub conflict_exit_code: u8,
@@ -157,7 +166,7 @@ impl RunArgs {
         ))
     }
 
-    /// Returns for how long after its grant the lock is kept, if the job ends with `end`.
+    /// Returns for how long after its start `--hold` keeps other jobs out, if the job ends with `end`.
     pub(super) fn hold_for(&self, end: RunEnd) -> Duration {
         let hold = self.hold.unwrap_or_default();
         if end == RunEnd::Status(0) { hold } else { hold.min(self.hold_on_failure) }
@@ -178,6 +187,38 @@ impl RunArgs {
             ));
         }
         Ok(JobTimes { ttl, grace, limit: self.timeout })
+    }
+}
+
+fn period(text: &str) -> Result<Duration, String> {
+    let period = duration(text)?;
+    if (RUN_MIN_TTL..=RUN_LONGEST_TTL).contains(&period) {
+        Ok(period)
+    } else {
+        Err(format!("a period is from {} to {}", shown(RUN_MIN_TTL), shown(RUN_LONGEST_TTL)))
+    }
+}
+
+impl RequestArgs {
+    /// Whether the request waits for a lock that is held.
+    pub(super) fn waits(&self) -> bool {
+        self.wait.is_some_and(|wait| !wait.is_zero())
+    }
+
+    /// Returns a lock of the requested kind, without a fencing token.
+    pub(super) fn lock(&self, key: &str) -> Lock {
+        match self.permits {
+            Some(total) => Lock::new(key).permits(total),
+            None if self.shared => Lock::new(key).shared(),
+            None => Lock::new(key),
+        }
+    }
+
+    /// Returns `--owner`, or its default.
+    pub(super) fn label(&self) -> String {
+        let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+        // The parent is `run` itself for its keeper, and the script that goes on to hold the lock for `lock`.
+        self.owner.clone().unwrap_or_else(|| format!("{}:{}", host(), parent_id()))
     }
 }
 

@@ -1,24 +1,15 @@
-//! Reports a held lock's renewals to `run`, and in the end releases the lock or leaves it for `--hold`.
-//!
-//! A `run` that is stopped or killed does not wait for `--hold`. The lock remains for the rest of that time, up to 31
-//! days, unless it is broken. After a signal, a background process releases it on time, or renews it while a young set
-//! cuts its extensions. If that process is terminated too, as when its container stops, the lock may last up to `--ttl`
-//! longer, or end early.
+//! Reports a held lock's renewals to `run`, and in the end releases the lock.
 
 use std::pin::pin;
-use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use redlock_proxy_client::Error;
-use redlock_proxy_client::protocol::{Command, Event, HeldLock, JobStep, Moment, StopCause, Value, limit_in};
-use tokio::signal::unix::Signal as Listener;
+use redlock_proxy_client::protocol::{Command, Event, HeldLock, JobStep, MARGIN, Moment, StopCause};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::client::{Link, now};
 use super::keeper::Report;
-use super::long_ttl::seems_cut;
 use crate::limits::{RUN_POLL_INTERVAL, RUN_STEP_TIMEOUT};
 
 /// The keeper's lock, which is valid only while all its parts are: a [nested job](super::nesting) has several. It is renewed only
@@ -76,15 +67,9 @@ impl KeptLock {
 
     /// Records the end of the job. Returns why it was terminated or should have been, if that is so.
     pub(super) fn end_job(&mut self) -> Option<StopCause> {
-        let causes: Vec<StopCause> = self.locks_mut().filter_map(|lock| lock.holding.end_job(now(), now())).collect();
+        let causes: Vec<StopCause> =
+            self.locks_mut().filter_map(|lock| lock.holding.end_job(now(), Moment::END)).collect();
         if causes.contains(&StopCause::Lock) { Some(StopCause::Lock) } else { causes.first().copied() }
-    }
-
-    /// Records that the lock is still needed until `end`, although the job has ended.
-    pub(super) fn hold_until(&mut self, end: Moment) {
-        for lock in self.locks_mut() {
-            lock.holding.end_job(now(), end);
-        }
     }
 
     /// Starts the renewals that are due, and returns what to do with the job, if anything.
@@ -130,85 +115,36 @@ impl KeptLock {
         }
     }
 
-    /// Releases a nested job's turn, once that job has ended. A hold on it would delay the other steps, even of the next outer job.
-    pub(super) async fn release_turn(&mut self) {
-        let Some(turn) = self.own.take_if(|_| !self.joined.is_empty()) else { return };
-        let (until, time_limit) = (turn.holding.until(), step_timeout(&turn));
-        let (mut client, lock, token) = turn.into_parts();
-        let _ =
-            self.renew_during(client.request(Command::Unlock { lock: &lock, token: &token }, time_limit, until)).await;
-    }
-
-    /// Releases the lock, but not before the end of `--hold`. `terminate` receives this process's SIGTERM.
-    pub(super) async fn release(mut self, mut terminate: Option<Listener>) {
-        let Some(held) = self.own.take() else { return };
-        let rest = held.holding.hold_left(now());
-        let until = held.holding.until();
-        if until.remaining() < rest {
-            return self.leave_for(held, rest, terminate).await;
-        }
-
-        // The lock would outlast the hold and make the next run skip its job, so this process stays to release it.
-        if !rest.is_zero() && !self.linger(rest, terminate.as_mut()).await {
-            return;
-        }
-
-        // A lock that cannot be released expires.
-        let time_limit = step_timeout(&held);
-        let (mut client, lock, token) = held.into_parts();
-        let _ = client.request(Command::Unlock { lock: &lock, token: &token }, time_limit, until).await;
-    }
-
-    /// Makes the lock last for `rest` without further renewals, or for as long as the proxy's maximum ttl allows.
-    async fn leave_for(&self, held: HeldLock<Link>, rest: Duration, mut terminate: Option<Listener>) {
-        let mut end = now().after(rest);
-        let mut until = held.holding.until();
-        let time_limit = step_timeout(&held);
-        let (mut client, lock, token) = held.into_parts();
-
+    /// Like [`renew_during`](Self::renew_during), but gives up before the validity ends.
+    pub(super) async fn while_valid<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
         loop {
-            let sent_at = now();
-            let ttl = end.since(sent_at);
-            let extend = Command::Extend { lock: &lock, token: &token, ttl, within: Some(until) };
-            let validity = match client.request(extend, time_limit, until).await {
-                Ok(Value::Int(millis)) => Duration::from_millis(millis.unsigned_abs()),
-                Err(Error::Invalid(error)) if let Some(max) = limit_in(&error, "MAXTTL").filter(|max| *max < ttl) => {
-                    end = now().after(max);
-                    continue;
-                }
-                Ok(_) | Err(_) => return,
-            };
-
-            // A young set cuts the extension, so this process stays to repeat it.
-            until = until.max(sent_at.after(validity));
-            if !seems_cut(ttl, validity, now().since(sent_at)) || !self.linger(validity / 3, terminate.as_mut()).await {
-                return;
+            let left = self.until().before(MARGIN).remaining();
+            if left.is_zero() {
+                return None;
+            }
+            if let Ok(output) = timeout(left, self.renew_during(&mut work)).await {
+                return Some(output);
             }
         }
     }
 
-    /// Lets `run` exit, and waits for `time` in the background. Returns false after SIGTERM, since a service manager that
-    /// has sent that is waiting for this process.
-    async fn linger(&self, time: Duration, terminate: Option<&mut Listener>) -> bool {
-        let _ = self.reports.send(Report::Released);
-        tokio::select! {
-            () = sleep(time) => true,
-            Some(()) = async { terminate?.recv().await } => false,
-        }
+    /// Releases the job's own lock. One that cannot be released expires.
+    pub(super) async fn release(self) {
+        let Some(held) = self.own else { return };
+        let until = held.holding.until();
+        let time_limit = RUN_STEP_TIMEOUT.min(held.holding.times().ttl / 6);
+        let (mut client, lock, token) = held.into_parts();
+        let _ = client.request(Command::Unlock { lock: &lock, token: &token }, time_limit, until).await;
     }
 
     fn report(&self, event: Event) {
         let report = match event {
             Event::Renewed(_) => Report::Renewed { until: self.until() },
             Event::Delayed => Report::RenewalFailed { reason: self.error().to_owned() },
-            Event::Gone => Report::Lost,
-            Event::Job(_) => return,
+            Event::Gone | Event::Job(_) => return,
         };
         // The channel is closed once `run` is gone.
         let _ = self.reports.send(report);
     }
-}
-
-fn step_timeout(lock: &HeldLock<Link>) -> Duration {
-    RUN_STEP_TIMEOUT.min(lock.holding.times().ttl / 6)
 }

@@ -6,6 +6,9 @@
 //! - SIGHUP, SIGUSR1, SIGUSR2, SIGALRM: the same, if the signal kills the command.
 //! - SIGWINCH, SIGTSTP, SIGCONT: without a terminal, SIGTSTP and SIGCONT go to the command's process group.
 //!
+//! By default, systemd stops a unit by signalling each of its processes. `run` then forwards nothing, since programs such
+//! as Terraform take a second signal as the order to quit at once.
+//!
 //! At a terminal, Ctrl-C terminates the remaining processes once the command has exited. At a terminal on macOS, `run`
 //! does not forward SIGINT, SIGQUIT, SIGTSTP or SIGWINCH: use the keys, or SIGTERM.
 
@@ -20,8 +23,10 @@ use signal_hook::low_level::siginfo::{Cause, Origin};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{Signal as Listener, SignalKind, signal};
+use tokio::time::timeout;
 
 use super::RunEnd;
+use crate::limits::RUN_UNIT_SIGNAL_DELAY;
 
 /// Signals whose default action terminates a process.
 const TERMINATING: [Signal; 7] =
@@ -34,8 +39,8 @@ const SHUTDOWN: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 /// Signals that a terminal sends to its whole foreground process group. SIGHUP goes to the session leader only.
 const FROM_TERMINAL: [Signal; 4] = [Signal::INT, Signal::QUIT, Signal::TSTP, Signal::WINCH];
 
-/// A stream of the signals that `redlock-proxy run` receives. Unlike tokio's signal listeners, it reports whether a
-/// signal came from the terminal.
+/// A stream of the signals that `redlock-proxy run` receives. Unlike tokio's signal listeners, it reports who
+/// has sent a signal.
 pub(super) struct CommandSignals {
     delivery: SignalDelivery<UnixStream, WithOrigin>,
     received: VecDeque<Received>,
@@ -44,11 +49,20 @@ pub(super) struct CommandSignals {
 /// A signal that was received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Received {
-    /// A signal to forward to the user's command. `from_terminal` is true if the terminal sent it, so that every
-    /// process in the process group of `run` has received it too.
-    Signal { signal: Signal, from_terminal: bool },
+    /// A signal to forward to the user's command.
+    Signal { signal: Signal, sender: Sender },
     /// SIGCHLD arrived: a child process has exited or been suspended.
     Child,
+}
+
+/// Where a signal has come from, which shows who else has received it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sender {
+    /// The terminal signals every process in the process group of `run`.
+    Terminal,
+    /// systemd signals either `run` or all processes of its unit.
+    Systemd,
+    Other,
 }
 
 impl CommandSignals {
@@ -82,8 +96,18 @@ impl CommandSignals {
 
 fn classify(origin: &Origin) -> Option<Received> {
     let signal = Signal::from_named_raw(origin.signal)?;
-    let from_terminal = FROM_TERMINAL.contains(&signal) && !matches!(origin.cause, Cause::Sent(_));
-    Some(if signal == Signal::CHILD { Received::Child } else { Received::Signal { signal, from_terminal } })
+    if signal == Signal::CHILD {
+        return Some(Received::Child);
+    }
+
+    let is_systemd = |id| std::fs::read(format!("/proc/{id}/comm")).is_ok_and(|name| name == b"systemd\n");
+    let sender = match origin.cause {
+        Cause::Sent(_) if origin.process.is_some_and(|process| is_systemd(process.pid)) => Sender::Systemd,
+        Cause::Sent(_) => Sender::Other,
+        _ if FROM_TERMINAL.contains(&signal) => Sender::Terminal,
+        _ => Sender::Other,
+    };
+    Some(Received::Signal { signal, sender })
 }
 
 /// The terminating signals that were forwarded to the user's command. They show whether the command was asked to stop,
@@ -115,20 +139,22 @@ pub(super) fn is_shutdown(signal: Signal) -> bool {
     SHUTDOWN.contains(&signal)
 }
 
-/// Keeps SIGTERM, SIGINT and the other `TERMINATING` signals from ending this process. It installs handlers instead of
-/// ignoring them, because children would inherit ignored signals. Signals that were ignored at startup, as under
-/// `nohup`, stay ignored. Returns the listener for SIGTERM, or `None` if that is ignored or its handler cannot be
-/// installed.
-pub(super) fn ignore_termination() -> Option<Listener> {
-    let mut terminate = None;
-    for one in not_ignored(TERMINATING) {
-        // The handler stays installed when the listener is dropped.
-        let listener = signal(SignalKind::from_raw(one.as_raw()));
-        if one == Signal::TERM {
-            terminate = listener.ok();
-        }
+/// The terminating signals that the keeper receives itself. They do not end it.
+pub(super) struct KeeperSignals(Vec<(Signal, Listener)>);
+
+impl KeeperSignals {
+    /// Installs handlers, because children would inherit ignored signals. Signals that were ignored at startup, as under
+    /// `nohup`, stay ignored.
+    pub(super) fn listen() -> Self {
+        let listen = |one: Signal| Some((one, signal(SignalKind::from_raw(one.as_raw())).ok()?));
+        Self(not_ignored(TERMINATING).filter_map(listen).collect())
     }
-    terminate
+
+    /// Returns whether a signal that systemd has sent to `run` reaches the keeper too, and so the whole job.
+    pub(super) async fn is_for_whole_unit(&mut self, signal: Signal) -> bool {
+        let Some((_, listener)) = self.0.iter_mut().find(|(one, _)| *one == signal) else { return false };
+        timeout(RUN_UNIT_SIGNAL_DELAY, listener.recv()).await.is_ok()
+    }
 }
 
 /// Returns those of `signals` that this process does not ignore, or all of them if that is unknown.

@@ -22,7 +22,7 @@ use super::client::{Failure, LockClient, now, open};
 use super::embedded::check_config;
 use super::liveness::probe;
 use super::long_ttl::{FIRST_TTL, extend_fully, seems_cut};
-use super::nesting::TOKEN_VARIABLE;
+use super::nesting::{TOKEN_VARIABLE, token_in};
 use super::options::{RequestArgs, SourceArgs, check_ttl};
 use super::signals::{CommandSignals, Received, is_terminating};
 use super::{LOST, RunEnd, end_by, print_message, stop_this_process};
@@ -40,7 +40,8 @@ primaries does, 64 when the options are invalid.
 Example:
   token=$(redlock-proxy lock --wait 10m --ttl 1m deploy)
   redlock-proxy extend --ttl 1m deploy \"$token\"
-  redlock-proxy unlock deploy \"$token\"";
+  redlock-proxy unlock deploy \"$token\"
+  redlock-proxy lock --ttl 3d --reason \"release freeze, ask ops\" deploy > token";
 
 const HOLDER_HELP: &str = "\
 Exit status: 0 on success, 70 when the token does not hold the lock, 69 when no proxy answers or no quorum of primaries \
@@ -58,7 +59,7 @@ pub struct LockArgs {
     ttl: Duration,
     #[command(flatten)]
     request: RequestArgs,
-    /// If an earlier `lock --take-over` with the same --owner holds the lock, take it over with a new token instead of
+    /// If an earlier `lock --take-over` with the same --owner and --reason holds the lock, take it over with a new token instead of
     /// waiting. This makes a step safe to retry. The owner must be unique to the pipeline or host
     #[arg(long, requires = "owner", conflicts_with = "shared")]
     take_over: bool,
@@ -114,8 +115,7 @@ struct HolderArgs {
 /// requested.
 pub(in crate::cli) fn lock(args: &LockArgs) -> ExitCode {
     let LockArgs { key, ttl, request: options, take_over, verbose, source } = args;
-    let conflict_status = options.conflict_exit_code;
-    let step = Step { name: "lock", key, source, verbose: *verbose, conflict_status, unprinted: Cell::default() };
+    let step = Step::new("lock", key, source, *verbose, options.conflict_exit_code);
     step.run(async |client| {
         check_ttl(*ttl).map_err(Failure::Invalid)?;
         if *take_over && options.owner.as_deref() == Some("") {
@@ -236,8 +236,7 @@ impl HolderArgs {
         action: impl AsyncFnOnce(&mut LockClient) -> Result<String, Failure>,
     ) -> ExitCode {
         let Self { key, source, verbose, .. } = self;
-        let step = Step { name, key, source, verbose: *verbose, conflict_status: 0, unprinted: Cell::default() };
-        step.run(async |client| {
+        Step::new(name, key, source, *verbose, 0).run(async |client| {
             if self.wait.is_some() {
                 client.redials_until = None;
             }
@@ -245,12 +244,10 @@ impl HolderArgs {
         })
     }
 
-    /// Returns the token from the argument or the environment. It may be the whole output of `lock`, with its line ends
-    /// and its fencing token.
+    /// Returns the token from the argument or the environment.
     fn token(&self) -> Result<String, Failure> {
         let given = self.token.clone().or_else(|| std::env::var(TOKEN_VARIABLE).ok()).unwrap_or_default();
-        let token = given.lines().next().map(str::trim_end).filter(|token| !token.is_empty());
-        token.map(str::to_owned).ok_or_else(|| {
+        token_in(&given).map(str::to_owned).ok_or_else(|| {
             let remedy = "pass what `lock` printed, after the lock's name or in";
             Failure::Invalid(format!("the token is missing (is a variable unset?): {remedy} {TOKEN_VARIABLE}"))
         })
@@ -268,8 +265,8 @@ impl HolderArgs {
     }
 }
 
-/// One call of `lock`, `extend` or `unlock`: what is needed to connect, and to report the outcome.
-struct Step<'a> {
+/// One call of `lock`, `extend`, `unlock` or `inspect`: what is needed to connect, and to report the outcome.
+pub(super) struct Step<'a> {
     name: &'static str,
     key: &'a str,
     source: &'a SourceArgs,
@@ -280,9 +277,19 @@ struct Step<'a> {
     unprinted: Cell<Option<(Lock, String)>>,
 }
 
-impl Step<'_> {
+impl<'a> Step<'a> {
+    pub(super) fn new(
+        name: &'static str,
+        key: &'a str,
+        source: &'a SourceArgs,
+        verbose: bool,
+        conflict_status: u8,
+    ) -> Self {
+        Self { name, key, source, verbose, conflict_status, unprinted: Cell::default() }
+    }
+
     /// Calls `action` with a client, and reports its outcome. On success, `action` returns the text for `--verbose`.
-    fn run(&self, action: impl AsyncFnOnce(&mut LockClient) -> Result<String, Failure>) -> ExitCode {
+    pub(super) fn run(&self, action: impl AsyncFnOnce(&mut LockClient) -> Result<String, Failure>) -> ExitCode {
         if self.key.is_empty() {
             log(format_args!("redlock-proxy {}: the lock's name is empty (is a variable unset?)", self.name));
             return Exit::Usage.into();
@@ -335,12 +342,14 @@ impl Step<'_> {
         let (text, end) = match outcome {
             Ok(_) if !self.verbose => return Exit::Done.into(),
             Ok(text) => (text, Exit::Done.into()),
-            Err(Failure::Refused(text)) => (text, RunEnd::Status(self.conflict_status)),
+            Err(Failure::Refused(text) | Failure::Done(text)) => (text, RunEnd::Status(self.conflict_status)),
             Err(Failure::Lost(text)) => (text, LOST),
             Err(Failure::Unavailable(text)) => (text, Exit::Unavailable.into()),
             Err(Failure::Invalid(text)) => (text, Exit::Usage.into()),
         };
-        print_message(self.name, self.key, &text);
+        if !text.is_empty() {
+            print_message(self.name, self.key, &text);
+        }
         end
     }
 }

@@ -7,7 +7,10 @@ fn a_right_on_a_lock_covers_its_turns() {
     let patterns: Patterns = ["deploy"].into_iter().collect();
     let names = ["deploy#nested:1f", "deploy#nested:1f#nested:2e", "deploy2#nested:1f", "deploy#nest", "#nested"];
     assert_eq!(names.map(|name| patterns.matches(name.as_bytes())), [true, true, false, false, false]);
-    assert!(patterns.matches(b"deploy#running") && !patterns.matches(b"deploy2#running"));
+    for suffix in ["#running", "#done", "#last"] {
+        let names = [format!("deploy{suffix}"), format!("deploy2{suffix}")];
+        assert_eq!(names.map(|name| patterns.matches(name.as_bytes())), [true, false]);
+    }
 }
 
 #[test]

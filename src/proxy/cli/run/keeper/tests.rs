@@ -6,9 +6,9 @@ fn messages_round_trip() {
     for order in [
         Order::Start { group: Pid::from_raw(4_321) },
         Order::Start { group: None },
-        Order::Signal { signal: Signal::USR1, from_terminal: false },
-        Order::Signal { signal: Signal::INT, from_terminal: true },
-        Order::Release,
+        Order::Signal { signal: Signal::USR1, sender: Sender::Other },
+        Order::Signal { signal: Signal::INT, sender: Sender::Terminal },
+        Order::Signal { signal: Signal::TERM, sender: Sender::Systemd },
     ] {
         let line = order.encode();
         assert_eq!(line.strip_suffix('\n').and_then(Order::decode), Some(order));
@@ -17,7 +17,7 @@ fn messages_round_trip() {
         Report::Held { until },
         Report::Renewed { until },
         Report::RenewalFailed { reason: String::new() },
-        Report::Lost,
+        Report::Done { text: "the job has run already".to_owned() },
         Report::Refused { text: "another client holds the lock".to_owned() },
         Report::Unavailable { reason: "NOQUORUM 1 of 3; \u{fc}".to_owned() },
         Report::Invalid { reason: "ERR no\r\nrelease".to_owned() },

@@ -1,0 +1,93 @@
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{Span, ToSpan as _};
+use proptest::prelude::*;
+
+use super::*;
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// What the primaries store for one job.
+#[derive(Default)]
+struct Stored {
+    begins: Option<Timestamp>,
+    done_until: Option<Timestamp>,
+}
+
+impl Stored {
+    /// Starts the job, and returns whether it runs and succeeds.
+    fn start(&mut self, at: Timestamp, length: Duration, would_succeed: bool) -> bool {
+        if self.done_until.is_some_and(|until| at < until) {
+            return false;
+        }
+        let period = Period::of(at, length, self.begins);
+        if !period.is_regular {
+            self.begins = Some(period.begins);
+        }
+        self.done_until = would_succeed.then_some(period.ends);
+        would_succeed
+    }
+}
+
+/// Returns the times at which cron starts a job in a zone with summer time.
+fn cron(first: DateTime, step: Span, count: usize) -> Vec<Timestamp> {
+    let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("it is valid");
+    let mut times: Vec<_> = first.series(step).take(count).map(|it| zone.to_timestamp(it).expect("in range")).collect();
+    times.dedup();
+    times
+}
+
+#[test]
+fn every_start_of_a_schedule_runs_through_a_year() {
+    let hours = Duration::from_hours;
+    for (step, length, count) in [
+        (1.hour(), hours(1), 8_760),
+        (2.hours(), hours(2), 4_380),
+        (6.hours(), hours(6), 1_460),
+        (1.day(), DAY, 365),
+        (1.week(), 7 * DAY, 53),
+        (1.month(), 28 * DAY, 48),
+    ] {
+        for hour in 0..24 {
+            let mut stored = Stored::default();
+            for at in cron(jiff::civil::date(2027, 1, 1).at(hour, 0, 0, 0), step, count) {
+                assert!(stored.start(at, length, true), "{step}: {at} is skipped");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_changed_schedule_misses_at_most_its_first_night() {
+    for minutes in (0..1_440).step_by(5) {
+        let mut stored = Stored::default();
+        assert!(stored.start(Timestamp::UNIX_EPOCH, DAY, true));
+
+        let start = |night: u32| Timestamp::UNIX_EPOCH + Duration::from_mins(minutes) + night * DAY;
+        let successes = |night| {
+            let late_host = start(night) + Duration::from_mins(30);
+            [start(night), late_host].into_iter().filter(|at| stored.start(*at, DAY, true)).count()
+        };
+        let successes: Vec<usize> = (0..10).map(successes).collect();
+        assert_eq!(successes[2..], [1; 8], "{minutes} min");
+        assert_ne!(successes[1], 0, "{minutes} min");
+    }
+}
+
+proptest! {
+    /// Each night, one host is up to ten minutes early or late, and two are up to twelve hours late. Some fail.
+    #[test]
+    fn each_night_has_one_success_if_any_host_can_succeed(
+        minute in 0..1_440_i64,
+        nights in prop::collection::vec((-600..600_i64, 600..43_200_i64, 600..43_200_i64, any::<[bool; 3]>()), 400),
+    ) {
+        let first = jiff::civil::date(2027, 1, 1).at(0, 0, 0, 0) + minute.minutes();
+        let mut stored = Stored::default();
+
+        for (due, (prompt, late, other, outcomes)) in cron(first, 1.day(), 400).into_iter().zip(nights) {
+            let starts = [prompt, late.min(other), late.max(other)].map(|delay| due + delay.seconds());
+            let successes = starts.into_iter().zip(outcomes).filter(|(at, outcome)| stored.start(*at, DAY, *outcome));
+            prop_assert_eq!(successes.count(), usize::from(outcomes.contains(&true)), "{}", due);
+        }
+    }
+}
