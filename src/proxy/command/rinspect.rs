@@ -5,7 +5,7 @@
 //! - `state`: `free`, `held`, `contested` (held on some primaries, but with no visible majority) or `unknown` (no
 //!   majority answered).
 //! - `ttl`: the remaining time for which a majority holds the lock; null unless held.
-//! - `owner`: the name given with `OWNER`, without a [reason](super::reason), or null.
+//! - `owner`: the name given with `OWNER`, without a [reason], or null.
 //! - `holder`: an ID of the grant, for `RBREAK`: the first 12 hex digits of the token's SHA-256.
 //! - `session`: the holder's address and client name, for a session lock of this proxy.
 //! - `waiters`: the number of clients waiting at this proxy.

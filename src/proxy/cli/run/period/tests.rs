@@ -59,11 +59,12 @@ fn every_start_of_a_schedule_runs_through_a_year() {
 
 #[test]
 fn a_changed_schedule_misses_at_most_its_first_night() {
+    let first: Timestamp = "2027-01-01T00:00:00Z".parse().expect("it is valid");
     for minutes in (0..1_440).step_by(5) {
         let mut stored = Stored::default();
-        assert!(stored.start(Timestamp::UNIX_EPOCH, DAY, true));
+        assert!(stored.start(first, DAY, true));
 
-        let start = |night: u32| Timestamp::UNIX_EPOCH + Duration::from_mins(minutes) + night * DAY;
+        let start = |night: u32| first + Duration::from_mins(minutes) + night * DAY;
         let successes = |night| {
             let late_host = start(night) + Duration::from_mins(30);
             [start(night), late_host].into_iter().filter(|at| stored.start(*at, DAY, true)).count()
