@@ -3,8 +3,11 @@
 //! Two proxies restored from one machine snapshot must not generate the same tokens. So the buffer of random bytes
 //! holds 32 tokens' worth and is used for at most 1 ms, and each token has its creation time in nanoseconds mixed in.
 
+pub(crate) mod date;
+
 use std::cell::RefCell;
 use std::fmt;
+use std::time::Duration;
 
 use crate::clock::system_nanos;
 use crate::limits::{ENTROPY_POOL_BYTES, ENTROPY_POOL_NANOS, TOKEN_RANDOM_BYTES};
@@ -14,20 +17,29 @@ use crate::lock::{Permits, Token};
 pub trait Entropy: Send + Sync + fmt::Debug {
     fn fill(&self, bytes: &mut [u8]);
 
-    /// The bytes of a new token: 128 random bits, then their [checksum](token_checksum).
+    /// The bytes of a new token: 128 random bits, some of which are replaced by marks, then their [checksum](token_checksum).
     fn token_bytes(&self) -> [u8; TOKEN_RANDOM_BYTES] {
-        self.token_bytes_for(1, false, None)
+        self.token_bytes_for(1, false, None, None)
     }
 
-    /// The bytes of a new token that [shows](Token::mark_keys) the number of its keys, whether it has `SESSION`, and
-    /// the size of its `semaphore`.
-    fn token_bytes_for(&self, keys: usize, is_session: bool, semaphore: Option<Permits>) -> [u8; TOKEN_RANDOM_BYTES] {
+    /// The bytes of a new token that [shows](Token::mark_keys) the number of its keys, whether it has `SESSION`,
+    /// the size of its `semaphore`, and its [date](date).
+    fn token_bytes_for(
+        &self,
+        keys: usize,
+        is_session: bool,
+        semaphore: Option<Permits>,
+        unix_time: Option<Duration>,
+    ) -> [u8; TOKEN_RANDOM_BYTES] {
         let mut bytes = [0; TOKEN_RANDOM_BYTES];
         self.fill(&mut bytes);
         Token::mark_keys(&mut bytes, keys);
         Token::mark_session(&mut bytes, is_session);
         if let Some(size) = semaphore {
             Token::mark_size(&mut bytes, size);
+        }
+        if let Some(time) = unix_time {
+            date::mark(&mut bytes, time);
         }
         let checksum = token_checksum(&bytes);
         bytes[TOKEN_RANDOM_BYTES - checksum.len()..].copy_from_slice(&checksum);
@@ -92,8 +104,9 @@ impl EntropyPool {
         }
         bytes.copy_from_slice(&self.bytes[self.used..][..bytes.len()]);
         self.used += bytes.len();
-        if let Some(last) = bytes.last_chunk_mut() {
-            *last = (u64::from_le_bytes(*last) ^ nanos).to_le_bytes();
+        // The clock's fastest bytes go where no mark of a token overwrites them.
+        if let Some(word) = bytes.get_mut(3..).and_then(<[u8]>::first_chunk_mut) {
+            *word = (u64::from_le_bytes(*word) ^ nanos).to_le_bytes();
         }
     }
 }

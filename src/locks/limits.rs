@@ -95,9 +95,10 @@ pub const PERMIT_SCARCITY: usize = 3;
 pub const PERMIT_SCAN_PAUSE: Duration = Duration::from_millis(2);
 /// Number of slots for hints of each kind, such as that a semaphore is mostly free.
 pub const PERMIT_HINTS: usize = 4_096;
-/// Maximum number of holders of a shared lock that a primary lists, those with the latest expiry. The others are only
-/// counted.
+/// Maximum number of holders of a shared lock that a primary lists in one reply, beginning with the latest expiry.
 pub const READERS_LISTED: usize = 500;
+/// Maximum number of holders of a shared lock that a listing or `RBREAK` reads.
+pub const READERS_SEARCHED: usize = 20_000;
 
 /// The range of `refill_wait_ms`: how long after a primary's data loss the proxy waits before a refill. The wait only
 /// has to outlast the lock attempts of Redlock libraries that use the primaries directly, because proxies discard the
@@ -264,14 +265,16 @@ pub const RECONNECT_MAX: Duration = Duration::from_millis(250);
 /// A ttl below this was probably meant in seconds. The primaries are not to blame if it ends before they reply.
 pub const UNUSUAL_TTL_MS: u64 = 100;
 /// Number of keys that a primary examines per `SCAN` before it serves other requests.
-pub const SCANNED_KEYS: usize = 500;
+pub const SCANNED_KEYS: usize = 1_000;
 
 /// Maximum number of wait queues that are examined to find the longest ones.
 pub const QUEUES_SCANNED: usize = 10_000;
 /// Maximum number of patterns in `metrics.lock_patterns`. Each adds about 55 time series.
 pub const LOCK_PATTERNS: usize = 32;
-/// Maximum number of grants with an `OWNER` whose age and client a proxy remembers without the lock history.
-pub const OWNED_GRANTS: usize = 50_000;
+/// Maximum number of grants whose age and client a proxy remembers.
+pub const REMEMBERED_GRANTS: usize = 256_000;
+/// From this size on, that table takes only grants with an `OWNER`.
+pub const UNOWNED_GRANTS: usize = 200_000;
 /// Maximum number of holds that the lock history remembers.
 pub const HISTORY_HOLDS: usize = 2_000_000;
 /// How far beyond a lock's expiry a renewal's line in the history bounds its hold: a quarter of its age, in this range.

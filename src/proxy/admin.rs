@@ -162,7 +162,7 @@ impl Admin {
         let is_admitted = peer.is_local() && admits_anonymous_viewer(&self.service).await;
         let visible = match access::visible_locks(&self.service.current_users(), is_admitted, authorization) {
             Ok(visible) => visible,
-            Err(refusal) => return self.refuse(refusal),
+            Err(refusal) => return self.refuse(refusal, asset.is_none()),
         };
         if let Some((_, content_type, text)) = asset {
             return page(content_type, text);
@@ -178,13 +178,16 @@ impl Admin {
         answer(StatusCode::OK, "application/json", state.to_string())
     }
 
-    fn refuse(&self, refusal: Refusal) -> HttpResponse {
+    /// `is_data` tells whether the request is one that an open page makes in the background.
+    fn refuse(&self, refusal: Refusal, is_data: bool) -> HttpResponse {
         // A browser sends its first request without a password.
         if refusal != Refusal::NoCredentials {
             self.service.counters.errors_auth.increment();
         }
         let text = format!("{refusal}\n");
-        if refusal == Refusal::NoPasswords {
+        // A challenge would hold the page's request until it times out, so the page could not say what is wrong.
+        let has_stale_login = is_data && refusal != Refusal::NoCredentials;
+        if refusal == Refusal::NoPasswords || has_stale_login {
             return answer(StatusCode::FORBIDDEN, TEXT, text);
         }
 

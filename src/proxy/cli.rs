@@ -7,6 +7,7 @@
 pub mod args;
 pub mod dev;
 mod adopt;
+mod breaking;
 mod check;
 mod completions;
 mod exec;
@@ -114,7 +115,7 @@ pub fn run(command: Command) -> ExitCode {
         Command::Ping(ping) => ping::run(&ping).into(),
         Command::Primaries(primaries) => primaries::run(&primaries).into(),
         Command::Locks(locks) => locks::list(&locks).into(),
-        Command::Break(lock) => locks::break_lock(&lock).into(),
+        Command::Break(lock) => breaking::break_lock(&lock).into(),
         Command::Adopt(action) => adopt::run(&action).into(),
         Command::Dev(dev) => dev::run(dev),
         Command::Run(command) => run::run(&command),

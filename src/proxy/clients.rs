@@ -213,6 +213,8 @@ impl Deref for Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.clients.connected.remove(&self.client.id);
+        // A handle lasts as long as the client's locks, and must not keep its task's memory.
+        *self.client.waker.lock() = None;
     }
 }
 

@@ -9,6 +9,7 @@
 
 pub mod adopt;
 pub mod reason;
+mod names;
 mod rbreak;
 mod relayed;
 mod rextend;
@@ -31,12 +32,13 @@ pub(crate) use redlock_resp::printable;
 pub use redlock_resp::{CommandError, glob, parse_integer as integer};
 
 use self::adopt::Adopted;
+pub use self::names::{name_of_shown, shell_argument, shown_name};
 pub use self::rbreak::Rbreak;
 pub use self::relayed::{Class, Durability, Effect, LeftState, Relayed, Topic};
 pub use self::rextend::{Rextend, Rmextend};
 pub use self::rinspect::{FoundLock, Rinspect, owner_and_reason};
 pub use self::rlock::{Rlock, Rmlock};
-pub use self::rlocks::{GrantDetails, HeldLock, Rlocks, shown_name};
+pub use self::rlocks::{GrantDetails, HeldLock, Rlocks};
 pub use self::rprimaries::{ApplyPrimaries, MembersChange};
 pub use self::runlock::{Rmunlock, Runlock};
 use crate::limits::{KEYS_PER_COMMAND, SESSION_TTL_MS};

@@ -172,14 +172,14 @@ pub const CONCURRENT_INSPECTIONS: usize = 64;
 
 /// Maximum number of holders on the status page.
 pub const SHOWN_LOCKS: usize = 200;
-/// How many of the most awaited locks the status page reads before it scans for others.
-pub const SHOWN_QUEUES: usize = 50;
-/// Maximum number of `SCAN`s for one refresh of the status page.
-pub const SHOWN_SCANS: usize = 200;
+/// How many of the most awaited locks a listing reads before it scans for others.
+pub const LISTED_QUEUES: usize = 200;
+/// Up to how many locks the status page counts.
+pub const COUNTED_LOCKS: usize = 20_000;
 /// Maximum number of names that one refresh of the status page inspects.
 pub const SHOWN_INSPECTIONS: usize = 1_000;
 /// Maximum duration of the search for one refresh of the status page.
-pub const SHOWN_SEARCH_TIME: Duration = Duration::from_secs(2);
+pub const SHOWN_SEARCH_TIME: Duration = Duration::from_secs(3);
 /// How many of a lock's waiters are listed by name.
 pub const NAMED_WAITERS: usize = 3;
 /// The size from which a message to the other proxies is continued in another.

@@ -177,9 +177,7 @@ fn the_methods_of_a_type_are_in_its_own_folder() {
 }
 
 /// The calls from one of the coordinator's modules to a later one.
-const CALLBACKS: [(&str, &[&str]); 3] = [
-    // Reports name the connection that a lock is bound to.
-    ("reporting", &["bound_since"]),
+const CALLBACKS: [(&str, &[&str]); 2] = [
     // No repair or reclaim may follow a delete.
     ("deletes", &["cancel_repair", "grace_of", "submit_reclaim"]),
     // A request must not overtake the waiters.

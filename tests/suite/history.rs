@@ -260,7 +260,7 @@ async fn locks_shows_who_holds_a_lock_and_since_when() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(logging(&fleet)).await;
     let mut client = named(&proxy, "worker").await;
-    for words in [&["job"][..], &["session", "SESSION"], &["unknown"]] {
+    for words in [&["job"][..], &["session", "SESSION"], &["unlogged"]] {
         granted(&client.call(&[&["RLOCK", words[0], LONGEST_TTL], &words[1..]].concat()).await);
     }
     // The job's grandparent is `run`.
@@ -272,10 +272,9 @@ async fn locks_shows_who_holds_a_lock_and_since_when() {
     let (locks, process) = shown.trim().split_once('\n').expect("two lines");
     let locks: Vec<Json> = serde_json::from_str(locks).expect("JSON");
     let lock = |key: &str| locks.iter().find(|lock| lock["key"] == key).expect("it is listed");
-    for key in ["job", "session"] {
+    for key in ["job", "session", "unlogged"] {
         assert!(lock(key)["age_ms"].is_u64() && lock(key)["client"] == format!("{} worker", client.local_address()));
     }
-    assert_has(lock("unknown"), &json!({ "age_ms": null, "client": null }));
     assert!(lock("ran")["owner"].as_str().is_some_and(|owner| owner.starts_with(process)), "{shown}");
     assert!(subcommand(&proxy, &["locks"]).await.1.contains("HELD FOR"));
 }

@@ -1,9 +1,13 @@
 //! RLOCKS, RBREAK and their subcommands: listing locks across all proxies, and breaking stuck ones.
 
+mod breaking;
+mod completeness;
+
 use tokio::time::Instant;
 
 use support::{
-    ByteClient, Direction, Fault, Fleet, Kind, TIMEOUT, Value, eventually, free_port, run_program, shared, unique_key,
+    ByteClient, Direction, Fault, Fleet, Kind, Proxy, TIMEOUT, Value, eventually, free_port, run_program, shared,
+    unique_key,
 };
 
 use crate::common::texts::{error, printed};
@@ -219,8 +223,8 @@ async fn locks_shows_the_clients_and_ages_of_another_proxy() {
     let (granting, asked) = (start(patient(fleet.addresses())).await, start(patient(fleet.addresses())).await);
     let mut client = granting.connect().await;
     client.call(&["CLIENT", "SETNAME", "100%"]).await;
-    let kinds: [&[&str]; 4] =
-        [&["OWNER", "a b"], &["SESSION"], &["SESSION", "PERMITS", "2"], &["OWNER", "c", "SHARED"]];
+    let kinds: [&[&str]; 5] =
+        [&["OWNER", "a b"], &[], &["SESSION"], &["SESSION", "PERMITS", "2"], &["OWNER", "c", "SHARED"]];
     // So many that the question takes several messages.
     for (number, options) in kinds.iter().cycle().take(400).enumerate() {
         granted(&client.call(&[&["RLOCK", &format!("job {number}\n"), "60000"], *options].concat()).await);
@@ -237,6 +241,32 @@ async fn locks_shows_the_clients_and_ages_of_another_proxy() {
 
     let (_, stdout, _) = run(&["break", "job 0\n", "--yes", "--via", &asked.address()]).await;
     assert!(stdout.lines().any(|line| line.starts_with("client ") && line.ends_with(" 100%")), "{stdout}");
+}
+
+#[apply(simulated)]
+async fn a_lock_keeps_its_age_through_a_restart_and_shows_who_renews_it() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let mut proxy = start(patient(fleet.addresses())).await;
+    let mut locks = Vec::new();
+    for (key, options) in [("plain", &[][..]), ("read", &["SHARED"]), ("pool", &["PERMITS", "2", "OWNER", "me"])] {
+        locks.push((key, granted(&proxy.command(&[&["RLOCK", key, LONGEST_TTL], options].concat()).await).token));
+    }
+    let all_have = async |proxy: &Proxy, is_wanted: &dyn Fn(&Value) -> bool| {
+        proxy.command(&["RLOCKS", "DETAILS"]).await.items().iter().filter(|lock| is_wanted(lock)).count() == 3
+    };
+    let is_aged = |lock: &Value| matches!(field(lock, "age"), Value::Integer(2_000..600_000));
+    eventually(async || all_have(&proxy, &is_aged).await, "the locks to age").await;
+
+    proxy.restart().await;
+    proxy.wait_ready().await;
+    assert!(all_have(&proxy, &|lock| is_aged(lock) && field(lock, "client").is_null()).await);
+
+    let mut client = proxy.connect().await;
+    client.call(&["CLIENT", "SETNAME", "back"]).await;
+    for (key, token) in &locks {
+        assert!(client.call(&["REXTEND", key, token, LONGEST_TTL]).await.integer() > 0);
+    }
+    assert!(all_have(&proxy, &|lock| is_aged(lock) && field(lock, "client").text().ends_with(" back")).await);
 }
 
 #[tokio::test]

@@ -260,7 +260,8 @@ impl Coordinator {
         options: AttemptOptions,
     ) -> Attempt {
         let owner = request.owner.as_ref();
-        let random = self.entropy.token_bytes_for(request.resources.len(), request.is_session, request.semaphore);
+        let keys = request.resources.len();
+        let random = self.entropy.token_bytes_for(keys, request.is_session, request.semaphore, self.unix_time());
         let token =
             if request.kind.is_shared() { Token::sign_shared(owner, random) } else { Token::sign(owner, random) };
         self.attempt_with(token, request, number, options)
@@ -482,7 +483,7 @@ impl Coordinator {
         }
         match decided {
             Decided::Granted(attempt) => {
-                self.note_owner(&attempt, client);
+                self.note_grant(&attempt, client);
                 Acquired::Granted(Grant(attempt))
             }
             Decided::Held | Decided::Split(_) => Acquired::Refused,

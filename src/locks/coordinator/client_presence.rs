@@ -77,6 +77,10 @@ impl ClientPresence {
         Self { client: Some(client), ..Self::default() }
     }
 
+    pub(super) fn handle(&self) -> Option<Arc<dyn Identify>> {
+        self.client.clone()
+    }
+
     pub(super) fn identity(&self) -> Identity {
         self.client.as_ref().map_or_default(|client| client.identity())
     }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 use super::reads::IsEnough;
 use super::{ClientPresence, Coordinator, NoQuorum};
-use crate::limits::LASTING_RECORD;
+use crate::limits::{LASTING_RECORD, READERS_LISTED};
 use crate::lock::{
     Holder, InspectTally, InspectVote, LockMode, LockState, NodeId, NodeSet, Permits, Quorum, Readers, ReadersVote,
     Resource, Sharer, Token,
@@ -34,7 +34,7 @@ pub struct Inspection {
     /// Whether it rests on primaries that may have lost locks.
     pub is_incomplete: bool,
     /// The permits that may be held, if any primary has a semaphore's entries under the name.
-    semaphore: Option<Permits>,
+    pub semaphore: Option<Permits>,
 }
 
 /// A holder of a lock.
@@ -82,13 +82,14 @@ impl Coordinator {
         join_all(names.iter().map(|name| self.holders_of(name))).await
     }
 
-    /// Returns the names of the records of those permits of `resource` that are held, even without an entry.
+    /// Returns the names of the records of those `permits` of `resource` that are held, even without an entry.
     pub async fn names_of_held_permits(
         &self,
         resource: &Resource,
+        permits: Permits,
         client: &ClientPresence,
     ) -> Result<Vec<Resource>, NoQuorum> {
-        let held = self.held_permits((resource, Permits::MAX), client, Voters::Sound).await?;
+        let held = self.held_permits((resource, permits), client, Voters::Sound).await?;
         Ok(held.iter().map(|(number, _)| resource.permit(*number)).collect())
     }
 
@@ -102,13 +103,13 @@ impl Coordinator {
         if self.set.has_grace() && self.set.wait().is_some() { Voters::SoundOrInGrace } else { Voters::Sound }
     }
 
-    /// Like [`holders_of`](Self::holders_of). While the set waits, any member's record may be a holder's, and the result
-    /// is [incomplete](Inspection::is_incomplete).
-    pub async fn known_holders_of(&self, resource: &Resource) -> Inspection {
+    /// Like [`holders_of`](Self::holders_of), but lists that many `readers`. While the set waits, any member's record may
+    /// be a holder's, and the result is [incomplete](Inspection::is_incomplete).
+    pub async fn known_holders_of(&self, resource: &Resource, readers: usize) -> Inspection {
         if self.set.wait().is_none() {
-            return self.holders_of(resource).await;
+            return self.inspect_holders(resource, |seen, _| seen.is_settled(), Voters::Sound, readers).await;
         }
-        self.inspect_record(resource, |seen, _| seen.is_complete(), Voters::All).await
+        self.inspect_holders(resource, |seen, _| seen.is_complete(), Voters::All, readers).await
     }
 
     /// Returns the holders of the lock `resource`, ignoring any semaphore permits under that name. Does not wait for
@@ -117,7 +118,17 @@ impl Coordinator {
         self.inspect_record(resource, |seen, _| seen.is_settled(), Voters::Sound).await
     }
 
-    pub(super) async fn inspect_record(&self, resource: &Resource, is_enough: IsEnough, voters: Voters) -> Inspection {
+    async fn inspect_record(&self, resource: &Resource, is_enough: IsEnough, voters: Voters) -> Inspection {
+        self.inspect_holders(resource, is_enough, voters, READERS_LISTED).await
+    }
+
+    pub(super) async fn inspect_holders(
+        &self,
+        resource: &Resource,
+        is_enough: IsEnough,
+        voters: Voters,
+        wanted_readers: usize,
+    ) -> Inspection {
         let question = self.read_records(resource, is_enough, voters);
         let quorum = question.quorum;
         let inspect = question.answer(|records| records.inspect.clone()).await;
@@ -128,12 +139,15 @@ impl Coordinator {
             LockHolder { resource: resource.clone(), token, remaining, client }
         };
         let mut semaphore = None;
+        let mut is_unread = false;
         let (mode, holders, count) = if let Some(token) = inspect.holder() {
             let mode = if resource.is_permit() { LockMode::Permit } else { LockMode::Exclusive };
             (mode, vec![holder(Bytes::copy_from_slice(token), inspect.remaining())], 1)
         } else if quorum.nodes().any(|node| is_shared(inspect.vote(node))) {
+            let (lists, quorum) = self.reader_lists(resource, voters, wanted_readers).await;
+            is_unread = lists.iter().filter(|list| **list != ReadersVote::Unknown).count() < quorum.needed();
             let readers;
-            (readers, semaphore) = self.sharers(resource, &inspect, voters).await;
+            (readers, semaphore) = self.sharers(lists, quorum, &inspect, voters);
             let holders = readers.longest.into_iter().map(|(token, left)| holder(token, Some(left))).collect();
             (LockMode::Shared, holders, readers.count)
         } else {
@@ -142,7 +156,11 @@ impl Coordinator {
             let count = records.len();
             (LockMode::Exclusive, records.into_iter().map(|(token, left)| holder(token, left)).collect(), count)
         };
-        let state = if holders.is_empty() { inspect.state() } else { LockState::Held };
+        let state = match (holders.is_empty(), is_unread) {
+            (false, _) => LockState::Held,
+            (true, true) => LockState::Unknown,
+            (true, false) => inspect.state(),
+        };
         let mode = (state == LockState::Held).then_some(mode);
         Inspection {
             state,
@@ -171,8 +189,13 @@ impl Coordinator {
     }
 
     /// Returns the holders of a shared lock, and the permits for which any member has entries.
-    async fn sharers(&self, resource: &Resource, inspect: &InspectTally, voters: Voters) -> (Readers, Option<Permits>) {
-        let (mut lists, quorum) = self.reader_lists(resource, voters).await;
+    fn sharers(
+        &self,
+        mut lists: Vec<ReadersVote>,
+        quorum: Quorum,
+        inspect: &InspectTally,
+        voters: Voters,
+    ) -> (Readers, Option<Permits>) {
         let mut semaphore = None;
         for list in &mut lists {
             if let ReadersVote::Readers(_, members) = list

@@ -20,19 +20,17 @@ mod returns;
 mod strays;
 mod validities;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dashmap::{DashMap, DashSet};
 use parking_lot::Mutex;
 
-use self::leases::BoundLock;
 use self::leases::Leases;
 use self::loss_log::LossLog;
 use self::renewals::Renewals;
 use self::repair::Repairs;
-use super::{Coordinator, SessionRules, grant_id};
-use crate::lock::{Moment, Resource, Token};
+use super::{Coordinator, SessionRules};
+use crate::lock::{Resource, Token};
 use crate::settings::LockLimits;
 
 pub(super) struct Keeping {
@@ -88,14 +86,6 @@ impl SessionLimits {
 }
 
 impl Coordinator {
-    /// Returns the session locks of this name: each one's [ID](grant_id), when it was granted, and its client's ID.
-    pub fn bound_grants(&self, name: &Resource) -> Vec<(u64, Moment, u64)> {
-        let grant = |bound: &Arc<BoundLock>| {
-            Some((grant_id(bound.name.resource(), bound.name.token()), bound.granted_at()?, bound.session.client()))
-        };
-        self.keeping.leases.listeners_of(name).iter().filter_map(grant).collect()
-    }
-
     /// Runs a task of a repair. Votes start those, and are also cast while the runtime is dropped.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -106,11 +96,6 @@ impl Coordinator {
     pub(super) fn limit_sessions(&self, limits: &LockLimits) {
         self.keeping.session_limits.max.store(limits.session_locks, Ordering::Relaxed);
         self.keeping.session_limits.max_per_connection.store(limits.session_locks_per_connection, Ordering::Relaxed);
-    }
-
-    /// Returns when this proxy granted a session lock.
-    pub(super) fn bound_since(&self, resource: &Resource, token: &Token) -> Option<Moment> {
-        self.keeping.leases.find(resource, token)?.granted_at()
     }
 
     /// Ends a session lock that another client is about to delete, so that no renewal follows the delete.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Coordinator;
 use crate::clock::Clock;
-use crate::limits::PRIMARIES;
+use crate::limits::{PRIMARIES, READERS_LISTED};
 use crate::lock::{Holder, InspectTally, InspectVote, Moment, NodeId, NodeSet, Quorum, Readers, ReadersVote, Resource};
 use crate::primary::{Count, SingleRound, Voters, operation};
 
@@ -105,17 +105,49 @@ impl Coordinator {
     pub(super) async fn readers_on(&self, node: NodeId, resource: &Resource) -> ReadersVote {
         let lists = ReaderLists(vec![ReadersVote::Unknown; PRIMARIES], Voters::Sound);
         let round = SingleRound::awaiting([node].into_iter().collect(), lists, self.quorum());
-        let read = operation::InspectReaders { resource: resource.clone(), ticket: round.ticket(node) };
+        let read = operation::InspectReaders { resource: resource.clone(), skipped: 0, ticket: round.ticket(node) };
         self.nodes[node.index()].submit(read.into(), self.rules.node_timeout);
         round.complete().await;
         round.with(|lists| lists.0[node.index()].clone())
     }
 
-    /// Returns the readers that each node stores.
-    pub(super) async fn reader_lists(&self, resource: &Resource, voters: Voters) -> (Vec<ReadersVote>, Quorum) {
-        let operation = |ticket| operation::InspectReaders { resource: resource.clone(), ticket };
+    /// Returns the readers that each node stores: those that expire last, in pages, until there are `wanted`.
+    pub(super) async fn reader_lists(
+        &self,
+        resource: &Resource,
+        voters: Voters,
+        wanted: usize,
+    ) -> (Vec<ReadersVote>, Quorum) {
+        let (mut lists, quorum) = self.reader_page(resource, voters, 0).await;
+        for skipped in (READERS_LISTED..wanted).step_by(READERS_LISTED) {
+            if !lists.iter().any(|list| matches!(list, ReadersVote::Readers(count, _) if *count > skipped)) {
+                break;
+            }
+
+            let (pages, _) = self.reader_page(resource, voters, skipped).await;
+            lists.iter_mut().zip(pages).for_each(|(list, page)| append_page(list, page));
+        }
+        (lists, quorum)
+    }
+
+    async fn reader_page(&self, resource: &Resource, voters: Voters, skipped: usize) -> (Vec<ReadersVote>, Quorum) {
+        let operation = |ticket| operation::InspectReaders { resource: resource.clone(), skipped, ticket };
         let unknown = |_| ReaderLists(vec![ReadersVote::Unknown; PRIMARIES], voters);
         let question = self.submit_to_all(unknown, self.rules.node_timeout, operation);
         (question.answer(|votes| votes.0.clone()).await, question.quorum)
+    }
+}
+
+/// Adds a node's next page of readers to its list. A renewal between two pages makes them overlap.
+fn append_page(list: &mut ReadersVote, page: ReadersVote) {
+    match (list, page) {
+        (ReadersVote::Readers(count, readers), ReadersVote::Readers(new_count, more)) => {
+            *count = new_count;
+            readers.extend(more);
+            readers.sort_by(|(one, _), (other, _)| one.cmp(other));
+            readers.dedup_by(|(one, _), (other, _)| one == other);
+        }
+        (list @ ReadersVote::Unknown, page) => *list = page,
+        _ => {}
     }
 }

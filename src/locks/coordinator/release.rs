@@ -10,6 +10,7 @@ use super::inspect::Inspection;
 use super::reporting::holds::Releaser;
 use super::retry::MembershipBackoff;
 use super::{ClientPresence, Coordinator, LockSession, NoQuorum};
+use crate::limits::READERS_SEARCHED;
 use crate::lock::{
     AdoptedRecord, DeleteReason, InspectTally, InspectVote, LockMode, LockState, NodeSet, Permits, ReleaseTally,
     ReleaseVerdict, Resource, Token,
@@ -215,8 +216,9 @@ impl Coordinator {
 
         let mut found = self.holders_of(&resource).await;
         if target_in(&found).is_none() {
-            // Leftovers on half of the members show only in all replies.
-            found = self.inspect_record(&resource, |seen, _| seen.is_complete(), Voters::Sound).await;
+            // Leftovers on half of the members show only in all replies, and a reader may be on a later page.
+            found =
+                self.inspect_holders(&resource, |seen, _| seen.is_complete(), Voters::Sound, READERS_SEARCHED).await;
         }
 
         let mut target = target_in(&found);

@@ -26,7 +26,8 @@ fn copies_of_a_machine_give_different_tokens() {
     let mut image = EntropyPool::EMPTY;
     token(&mut image, 5_000);
     let of_a_copy = |nanos| token(&mut image.clone(), nanos);
-    assert_ne!(of_a_copy(5_001), of_a_copy(5_002));
+    // These bytes identify a grant.
+    assert_ne!(of_a_copy(5_001)[3..7], of_a_copy(5_002)[3..7]);
     // Once the pool has expired, or the clock has gone back, the clones' tokens have nothing in common.
     for nanos in [5_000 + ENTROPY_POOL_NANOS, 4_999] {
         assert_ne!(of_a_copy(nanos)[..10], of_a_copy(nanos)[..10]);

@@ -42,6 +42,7 @@ scripts! {
     REPAIR_MANY = "repair_many",
     REPAIR_READ = "repair_read",
     REPAIR_READ_MANY = "repair_read_many",
+    SCAN_LOCKS = "scan_locks",
     SEAL = "seal",
     SHARED_EXTEND = "shared_extend",
     SHARED_EXTEND_MANY = "shared_extend_many",

@@ -1,4 +1,4 @@
-//! Iterates over the keys of a primary with `SCAN`, on a dedicated connection.
+//! Iterates over the locks and permits of a primary with `SCAN`, on a dedicated connection.
 //!
 //! The server examines a bounded number of keys per call and serves other clients in between, so lock operations are
 //! not delayed however many keys there are. Only the cursor is kept between calls. On a cluster, the
@@ -7,14 +7,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use redis::RedisError;
 use redis::aio::MultiplexedConnection;
 
 use crate::limits::SCANNED_KEYS;
+use crate::lock::{PERMIT_PREFIX, RESERVED_PREFIX};
 use crate::primary::NoVoteReason;
 use crate::primary::discovery::locator::Location;
 use crate::primary::discovery::slot;
 use crate::primary::link::Settings;
-use crate::primary::link::control::{connect_multiplexed, reason, reason_for};
+use crate::primary::link::control::{connect_multiplexed, reason};
+use crate::primary::members::OtherKind;
+use crate::primary::reason::is_forbidden_in_script;
+use crate::primary::scripts::SCAN_LOCKS;
 use crate::set::Primaries;
 
 /// A scan in progress on one primary.
@@ -22,7 +27,7 @@ pub struct ScannedKeys {
     connection: MultiplexedConnection,
     location: Arc<Location>,
     pattern: Vec<u8>,
-    prefix_bytes: usize,
+    prefix: Vec<u8>,
     /// The key names still to be returned, if the primary is a hash slot of a Redis Cluster and one `CLUSTER
     /// GETKEYSINSLOT` listed them all. `None` if `SCAN` is used, or once they have been returned.
     listed: Option<Vec<Bytes>>,
@@ -48,7 +53,7 @@ impl Primaries {
         }
         let pattern = [&escaped(&keys.prefix), pattern].concat();
         let cursor = listed.is_none().then(|| b"0".to_vec());
-        Ok(ScannedKeys { connection, location, pattern, prefix_bytes: keys.prefix.len(), listed, cursor })
+        Ok(ScannedKeys { connection, location, pattern, prefix: keys.prefix.to_vec(), listed, cursor })
     }
 }
 
@@ -57,17 +62,24 @@ impl ScannedKeys {
     /// be empty.
     pub async fn next(&mut self) -> Result<Option<Vec<Bytes>>, NoVoteReason> {
         let Some(cursor) = self.cursor.take() else { return Ok(self.listed.take()) };
-        let mut scan = redis::cmd("SCAN");
-        scan.arg(cursor).arg("MATCH").arg(&self.pattern).arg("COUNT").arg(SCANNED_KEYS);
-        let (next, keys): (Vec<u8>, Vec<Vec<u8>>) = self
-            .location
-            .unless_moved(scan.query_async(&mut self.connection))
-            .await?
-            .map_err(|error| reason_for("SCAN", &error))?;
+        let mut scan = redis::cmd("EVAL");
+        scan.arg(SCAN_LOCKS.source()).arg(0).arg(cursor).arg(&self.pattern).arg(SCANNED_KEYS);
+        scan.arg([&self.prefix, RESERVED_PREFIX].concat()).arg([&self.prefix, PERMIT_PREFIX].concat());
+
+        let page = self.location.unless_moved(scan.query_async(&mut self.connection)).await?;
+        let (next, keys): (Vec<u8>, Vec<Vec<u8>>) = page.map_err(|error| scan_failure(&error))?;
         self.cursor = Some(next).filter(|next| next != b"0");
-        let names = keys.into_iter().filter_map(|key| key.get(self.prefix_bytes..).map(Bytes::copy_from_slice));
+        let names = keys.into_iter().filter_map(|key| key.get(self.prefix.len()..).map(Bytes::copy_from_slice));
         Ok(Some(names.collect()))
     }
+}
+
+fn scan_failure(error: &RedisError) -> NoVoteReason {
+    // The server does not name the command that a script may not run.
+    if is_forbidden_in_script(error.to_string().as_bytes()) {
+        return OtherKind::Forbidden.because("NOPERM its user may not run 'scan'");
+    }
+    reason(error)
 }
 
 /// Escapes glob metacharacters, so that the resulting pattern matches only `text`.

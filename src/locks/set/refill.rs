@@ -76,6 +76,7 @@ use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
 use self::partial::Retries;
 pub use self::scope::RefillScope;
 pub(crate) use self::scope::is_proxy_token;
+pub use self::scope::is_proxy_token_or_reader;
 use self::scope::{are_readers, may_be_lock};
 use self::servers::{RefillWire, Scan};
 use self::veto::VETO_KEY;

@@ -7,6 +7,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use encoding_rs::UTF_8;
+use icu_properties::props::{BinaryProperty as _, DefaultIgnorableCodePoint};
 
 use crate::limits::CONFIG_FILE_BYTES;
 
@@ -63,12 +64,9 @@ pub fn quote(text: &str) -> String {
     quoted
 }
 
-/// Returns whether `c` is a control or format character, or any whitespace except the ASCII space.
+/// Returns whether `c` is a control character, any whitespace except the ASCII space, or one that fonts do not draw.
 pub fn is_invisible(c: char) -> bool {
-    c.is_control()
-        || (c.is_whitespace() && c != ' ')
-        || matches!(c, '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
-        || matches!(c, '\u{2060}'..='\u{206f}' | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{e0000}'..='\u{e0fff}')
+    c.is_control() || (c.is_whitespace() && c != ' ') || DefaultIgnorableCodePoint::for_char(c)
 }
 
 /// Returns whether `c` can change how the rest of a line is displayed, although JSON allows it unescaped: a

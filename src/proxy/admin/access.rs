@@ -27,15 +27,16 @@ pub(super) enum Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reason = match self {
-            Self::NoPasswords => {
-                "the status page needs a password here, and the proxy has none; set auth.password or users"
-            }
-            Self::NoCredentials => "the status page needs a password",
-            Self::WrongCredentials => "the user or the password is wrong",
-            Self::NoRight => "the status page needs the right `inspect`",
-        };
-        write!(f, "{reason}. To show the page to every machine, set auth.allow_anonymous")
+        const LOGIN: &str = "Log in as `default` with auth.password, or as one of the proxy's `users`";
+        match self {
+            Self::NoPasswords => f.write_str(
+                "the status page needs a password here, and the proxy has none; set auth.password or users. To show \
+                 the page to every machine, set auth.allow_anonymous",
+            ),
+            Self::NoCredentials => write!(f, "the status page needs a password. {LOGIN}"),
+            Self::WrongCredentials => write!(f, "the user or the password is wrong. {LOGIN}"),
+            Self::NoRight => write!(f, "the status page needs the right `inspect`. {LOGIN}"),
+        }
     }
 }
 

@@ -2,9 +2,10 @@
 //!
 //! It is apart from `/state` because it queries the primaries, and the rest of the page must not wait for them.
 //!
-//! Each request lists up to 200 holders, and examines up to 100,000 keys for up to 2 s. It reads the locks with waiters
-//! first. To find any other lock among many, type its whole name into the filter.
+//! Each request lists up to 200 holders, and searches for up to 3 s. It reads the locks with waiters first. To find any
+//! other lock among many, type its whole name into the filter.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
@@ -12,7 +13,7 @@ use redlock_core::lock::{LockMode, fingerprint};
 use serde_json::{Value, json};
 
 use super::state::millis;
-use crate::command::{HeldLock, owner_and_reason, shown_name};
+use crate::command::{HeldLock, name_of_shown, owner_and_reason, shell_argument, shown_name};
 use crate::router::Patterns;
 use crate::session::{Overview, Service, overview};
 
@@ -22,37 +23,50 @@ pub(super) async fn locks(service: &Arc<Service>, query: Option<&str>, visible: 
     }
 
     let filter: Vec<u8> = percent_decode_str(query.unwrap_or_default()).collect();
-    match overview(&filter, visible, service).await {
-        Ok(Overview { mut locks, is_partial }) => {
-            locks.sort_unstable_by(|one, other| (&one.resource, &one.token).cmp(&(&other.resource, &other.token)));
+    match overview(&name_of_shown(&filter), visible, service).await {
+        Ok(Overview { locks: mut holders, is_partial, total }) => {
+            holders.sort_unstable_by(|one, other| (&one.resource, &one.token).cmp(&(&other.resource, &other.token)));
+            let mut locks: Vec<_> = holders.chunk_by(|one, other| one.resource == other.resource).collect();
+            locks.sort_by_key(|holders| Reverse(holders[0].details.as_ref().map(|it| it.all_waiters)));
             json!({
-                "locks": locks.iter().map(lock).collect::<Value>(),
+                "locks": locks.into_iter().map(lock).collect::<Value>(),
                 "is_partial": is_partial,
-                "follows_loss": locks.iter().any(|lock| lock.is_incomplete),
+                "total": total.names,
+                "is_total_final": total.is_final,
+                "follows_loss": holders.iter().any(|holder| holder.is_incomplete),
             })
         }
         Err(error) => json!({ "locks": [], "error": error }),
     }
 }
 
-fn lock(lock: &HeldLock) -> Value {
+/// Describes a lock, given its holders, of which there is at least one.
+fn lock(holders: &[HeldLock]) -> Value {
+    let HeldLock { resource, mode, details, .. } = &holders[0];
     let name = |name: &String| shown_name(name.as_bytes());
-    let details = lock.details.as_ref();
-    let (owner, reason) = owner_and_reason(&lock.token);
     json!({
-        "key": shown_name(lock.resource.as_bytes()),
-        "kind": match lock.mode {
+        "key": shown_name(resource.as_bytes()),
+        "argument": shell_argument(resource.as_bytes()),
+        "kind": match mode {
             LockMode::Exclusive => None,
             LockMode::Shared => Some("shared"),
             LockMode::Permit => Some("permit"),
         },
+        "holders": holders.iter().map(holder).collect::<Value>(),
+        "waiters": details.as_ref().map(|it| it.all_waiters),
+        "first_waiters": details.as_ref().map(|it| it.first_waiters.iter().map(name).collect::<Value>()),
+    })
+}
+
+fn holder(holder: &HeldLock) -> Value {
+    let details = holder.details.as_ref();
+    let (owner, reason) = owner_and_reason(&holder.token);
+    json!({
         "owner": owner.map(shown_name),
         "reason": reason,
-        "fingerprint": fingerprint(&lock.token),
+        "fingerprint": fingerprint(&holder.token),
         "client": details.and_then(|it| it.client.as_ref()),
         "age_ms": details.and_then(|it| it.age).map(millis),
-        "left_ms": lock.remaining.map(millis),
-        "waiters": details.map(|it| it.all_waiters),
-        "first_waiters": details.map(|it| it.first_waiters.iter().map(name).collect::<Value>()),
+        "left_ms": holder.remaining.map(millis),
     })
 }

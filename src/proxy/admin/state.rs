@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use redlock_core::lock::Moment;
-use redlock_locks::primary::{LastError, PrimaryState};
+use redlock_locks::primary::{LastError, NoVoteReason, PrimaryState};
 use redlock_locks::set::refill::RefillStatus;
 use redlock_locks::set::{DiskTrust, PrimarySnapshot};
 use redlock_metrics::counters::Counters;
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::history::History;
 use crate::local::figures::upstream_state;
+use crate::router::ProxyPassword;
 use crate::session::Service;
 
 /// Builds the JSON for `/state`. `why_not_ready` is the reason that `/ready` gives, if it fails.
@@ -34,6 +35,7 @@ pub(super) fn state(service: &Service, history: &History, why_not_ready: Option<
     json!({
         "name": &*service.name,
         "via": &*service.via,
+        "has_password": service.current_users().proxy_password() != ProxyPassword::NotRequired,
         "version": env!("CARGO_PKG_VERSION"),
         "uptime_s": view.now.since(view.started).as_secs(),
         "upstream": upstream(service, history, view.now),
@@ -90,6 +92,7 @@ fn primary(primary: &PrimarySnapshot, history: &History, now: Moment) -> Value {
         "not_refilled": not_refilled,
         "disk": primary.disk.as_ref().map(|disk| json!({ "is_trusted": matches!(disk, DiskTrust::Trusted(_)), "text": disk.to_string() })),
         "problem": primary.last_error.as_ref().map(LastError::cause).filter(|_| primary.state != PrimaryState::Up),
+        "is_stopped": primary.last_error == Some(LastError::NoVote(NoVoteReason::ConnectionRefused)),
         "rtt_us": u64::try_from(primary.round_trip.as_micros()).unwrap_or(u64::MAX),
         "queue": primary.queue,
         "missed_ms_ago": history.since_last_miss(&primary.address, now).map(millis),

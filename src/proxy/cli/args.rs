@@ -8,8 +8,9 @@ use clap::{Args, Parser, Subcommand, value_parser};
 use jiff::{Span, SpanRelativeTo, Timestamp};
 use redlock_locks::set::health::Cause;
 
+pub use super::breaking::BreakArgs;
 pub use super::history::HistoryArgs;
-pub use super::locks::{BreakArgs, LocksArgs};
+pub use super::locks::LocksArgs;
 pub use super::run::{ExtendArgs, InspectArgs, LockArgs, RunArgs, UnlockArgs};
 use crate::config::{Address, Flag, Sources, URL_VARIABLE};
 use crate::limits::{LISTEN_DEFAULT, PRIMARIES};

@@ -1,7 +1,6 @@
-//! `redlock-proxy locks` lists the locks held through any proxy. `redlock-proxy break` forcibly releases one, or
-//! all of some owners.
+//! `redlock-proxy locks` lists the locks held through any proxy.
 
-use std::collections::HashSet;
+use std::cmp::Reverse;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::io::{
@@ -19,18 +18,12 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::args::{self, ProxiesArgs, VIA_HELP};
-use super::failover::Proxies;
-use super::proxy::{Fields, Proxy, confirm, duration, name, not_a_proxy, printable, table, with_proxies};
-use super::{Exit, log, print};
+use super::proxy::{Fields, Proxy, duration, name, not_a_proxy, table, with_proxies};
+use super::{Exit, print};
 use crate::command::shown_name;
-use crate::limits::LISTED_LOCKS;
 
 /// Timeout for listing locks, of which there may be many.
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for inspecting or breaking one lock.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for finding the client of a lock that is to be broken.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// ANSI sequence that moves the cursor to the top left and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 const PATTERN_HELP: &str = "List only locks whose names match this glob pattern (*, ? and [ab])";
@@ -61,24 +54,6 @@ pub struct LocksArgs {
     pub watch: Option<Duration>,
 }
 
-/// The arguments of `redlock-proxy break`.
-#[derive(Debug, Args)]
-pub struct BreakArgs {
-    /// The name of the lock
-    #[arg(value_name = "KEY", required_unless_present = "owner")]
-    pub key: Option<OsString>,
-    /// Break all locks whose owner matches, such as 'web-1:*' for those of one host. The random suffix that `run`
-    /// and `lock` append may be left out
-    #[arg(long, value_name = "PATTERN", conflicts_with = "key")]
-    pub owner: Option<OsString>,
-    /// The proxies to connect to.
-    #[command(flatten)]
-    pub proxies: ProxiesArgs,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    pub yes: bool,
-}
-
 /// Prints the held locks, once or, with `--watch`, repeatedly.
 pub(super) fn list(args: &LocksArgs) -> Exit {
     let mut selected = ProxiesArgs { via: args.via.clone(), config: args.config.clone(), ..ProxiesArgs::default() };
@@ -95,16 +70,15 @@ pub(super) fn list(args: &LocksArgs) -> Exit {
     with_proxies(&selected, async |proxies| {
         loop {
             let mut proxy = Proxy::connect(proxies.choose().await).await?;
-            let count = args.count.to_string();
-            let words = [&b"RLOCKS"[..], b"MATCH", &pattern, b"COUNT", count.as_bytes(), b"DETAILS"];
-            let Answer::Array(locks) = proxy.ask(&words, LIST_TIMEOUT).await? else { return Err(not_a_proxy()) };
-            let locks = locks.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
+            let locks = list_locks(&mut proxy, b"MATCH", &pattern, args.count).await?;
+            let locks = fields_of(&locks)?;
             let shown = if args.json {
                 as_json(&locks)
             } else if locks.is_empty() && pattern != b"*" {
                 format!("No held lock matches {}.\n", shown_name(&pattern))
             } else {
-                as_table(&locks, args.count)
+                let advice = if is_partial(&locks) { "Narrow it with --match, or raise --count.\n" } else { "" };
+                as_table(&locks, HolderLabel::Short) + advice
             };
             let is_page = args.watch.is_some() && !args.json && io::stdout().is_terminal();
             print(&format!("{}{shown}", if is_page { CLEAR } else { "" }));
@@ -123,39 +97,83 @@ fn is_address(word: &str) -> bool {
     has_scheme || first.parse::<SocketAddr>().is_ok() || first.ends_with(":6379")
 }
 
-fn as_table(locks: &[Fields<'_>], max: usize) -> String {
+/// Runs `RLOCKS` with the option `selector`, which takes `pattern`.
+pub(super) async fn list_locks(
+    proxy: &mut Proxy,
+    selector: &[u8],
+    pattern: &[u8],
+    count: usize,
+) -> io::Result<Vec<Answer>> {
+    let count = count.to_string();
+    match proxy.ask(&[b"RLOCKS", selector, pattern, b"COUNT", count.as_bytes(), b"DETAILS"], LIST_TIMEOUT).await? {
+        Answer::Array(locks) => Ok(locks),
+        _ => Err(not_a_proxy()),
+    }
+}
+
+pub(super) fn fields_of(locks: &[Answer]) -> io::Result<Vec<Fields<'_>>> {
+    locks.iter().map(Fields::of).collect()
+}
+
+pub(super) fn is_partial(locks: &[Fields<'_>]) -> bool {
+    locks.iter().any(|lock| lock.number("partial").is_some())
+}
+
+/// How a table names a holder that has an owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HolderLabel {
+    Short,
+    WithId,
+}
+
+/// Formats one line for each holder. Locks with waiters come first, and show them once.
+pub(super) fn as_table(locks: &[Fields<'_>], label: HolderLabel) -> String {
     if locks.is_empty() {
         return "No lock is held.\n".to_owned();
     }
-    let mut lines: Vec<[String; 9]> = locks.iter().map(|lock| line(*lock)).collect();
-    lines.sort_unstable();
+
+    let mut holders = locks.to_vec();
+    holders.sort_by_cached_key(|lock| (lock.bytes("key"), Reverse(lock.number("age"))));
+    let mut by_lock: Vec<_> = holders.chunk_by(|one, other| one.bytes("key") == other.bytes("key")).collect();
+    by_lock.sort_by_key(|holders| Reverse(holders[0].number("all_waiters")));
+    let numbered = by_lock.iter().flat_map(|holders| holders.iter().enumerate());
+    let lines: Vec<_> = numbered.map(|(index, holder)| line(*holder, label, index == 0)).collect();
+
     let last = if locks.iter().any(|lock| lock.bytes("reason").is_some()) { "REASON" } else { "" };
     let mut text = table(["LOCK", "MODE", "HOLDER", "CLIENT", "HELD FOR", "ENDS IN", "WAITING", "NEXT", last], &lines);
-    let count = lines.len();
-    let noun = if count == 1 { "lock" } else { "locks" };
+    let noun = if by_lock.len() == 1 { "lock" } else { "locks" };
+    let with = if lines.len() > by_lock.len() { format!(" with {} holders", lines.len()) } else { String::new() };
     let more = if locks.iter().any(|lock| lock.number("incomplete").is_some()) {
         " The list is incomplete: the set may have lost data, and this is what any member still has."
-    } else if count < max {
-        ""
     } else {
-        " There may be more: --count, --match."
+        ""
     };
+    let cut = if is_partial(locks) { " The list is partial: there may be more." } else { "" };
     // Writing to a string cannot fail.
-    let _ = writeln!(text, "\n{count} {noun}.{more}");
+    let _ = writeln!(text, "\n{} {noun}{with}.{more}{cut}", by_lock.len());
     text
 }
 
-fn line(lock: Fields<'_>) -> [String; 9] {
+fn line(lock: Fields<'_>, label: HolderLabel, shows_waiters: bool) -> [String; 9] {
     let or_none = |text: String| if text.is_empty() { "-".to_owned() } else { text };
+    let holder = match lock.bytes("owner") {
+        Some(owner) if label == HolderLabel::WithId => format!("{} {}", lock.text("holder"), shown_name(owner)),
+        Some(owner) => shown_name(owner),
+        None => lock.text("holder"),
+    };
+    let waiting = lock.number("all_waiters").unwrap_or(0).to_string();
+    let next = or_none(first_waiters(lock).map(|waiter| shown_name(waiter)).collect::<Vec<_>>().join(", "));
+    let (waiting, next) = if shows_waiters { (waiting, next) } else { Default::default() };
+
     [
         lock.bytes("key").map_or_default(|key| shown_name(key)),
         lock.text("mode"),
-        lock.bytes("owner").map_or_else(|| lock.text("holder"), |owner| shown_name(owner)),
+        holder,
         or_none(lock.text("client")),
         or_none(lock.number("age").map_or_default(duration)),
         lock.number("ttl").map_or("never".to_owned(), duration),
-        lock.number("all_waiters").unwrap_or(0).to_string(),
-        or_none(first_waiters(lock).map(|waiter| shown_name(waiter)).collect::<Vec<_>>().join(", ")),
+        waiting,
+        next,
         lock.text("reason"),
     ]
 }
@@ -183,137 +201,10 @@ fn as_json(locks: &[Fields<'_>]) -> String {
         if let Some(reason) = text(*lock, "reason") {
             fields["reason"] = reason.into();
         }
-        if lock.number("incomplete").is_some() {
-            fields["incomplete"] = true.into();
+        for flag in ["incomplete", "partial"].into_iter().filter(|flag| lock.number(flag).is_some()) {
+            fields[flag] = true.into();
         }
         fields
     };
     format!("{}\n", Value::Array(locks.iter().map(lock).collect()))
-}
-
-/// Shows what is to be broken, asks for confirmation, and breaks it.
-pub(super) fn break_lock(args: &BreakArgs) -> Exit {
-    with_proxies(&args.proxies, async |proxies| match (&args.key, &args.owner) {
-        (Some(key), _) => break_one(proxies, name(key), args.yes).await,
-        (None, Some(owner)) => break_owned(proxies, name(owner), args.yes).await,
-        (None, None) => Ok(Exit::Usage),
-    })
-}
-
-async fn break_one(proxies: &mut Proxies, key: &[u8], is_confirmed: bool) -> io::Result<Exit> {
-    let mut proxy = Proxy::connect(proxies.choose().await).await?;
-    let found = proxy.ask(&[b"RINSPECT", key], INSPECT_TIMEOUT).await?;
-    let found = Fields::of(&found)?;
-    let holder = found.text("holder");
-    if holder.is_empty() {
-        log(no_holder_message(key, &found.text("state")));
-        return Ok(Exit::NotYet);
-    }
-
-    let client = client_of(proxy, key, &holder).await.unwrap_or_else(|| found.text("session"));
-    print(&described(key, found, client));
-    let question = "Its holder may still be running, and another client can acquire it immediately. Break it?";
-    if !is_confirmed && !confirm(question, "not broken")? {
-        return Ok(Exit::NotYet);
-    }
-    // Reconnect: the first connection may have hit an idle timeout during the prompt.
-    let mut proxy = Proxy::connect(proxies.choose().await).await?;
-    if rbreak(&mut proxy, key, &holder).await? {
-        print("The lock is broken. Its holder may still be running.\n");
-        Ok(Exit::Done)
-    } else {
-        log("not broken: that holder no longer holds the lock");
-        Ok(Exit::NotYet)
-    }
-}
-
-/// Returns the client that took the lock, if any proxy knows it. A lock can be broken without that.
-async fn client_of(mut proxy: Proxy, key: &[u8], holder: &str) -> Option<String> {
-    let listed = proxy.ask(&[b"RLOCKS", b"MATCH", &escaped(key), b"DETAILS"], CLIENT_TIMEOUT).await;
-    let Ok(Answer::Array(locks)) = listed else { return None };
-    let lock = locks.iter().flat_map(Fields::of).find(|lock| lock.text("holder") == holder)?;
-    Some(lock.text("client"))
-}
-
-/// Lists the locks whose owners match `pattern`.
-async fn list_owned(proxy: &mut Proxy, pattern: &[u8]) -> io::Result<Vec<Answer>> {
-    let count = LISTED_LOCKS.to_string();
-    match proxy.ask(&[b"RLOCKS", b"OWNER", pattern, b"COUNT", count.as_bytes(), b"DETAILS"], LIST_TIMEOUT).await? {
-        Answer::Array(locks) => Ok(locks),
-        _ => Err(not_a_proxy()),
-    }
-}
-
-/// Breaks the locks whose owners match `pattern`, with or without the random suffix that `run`, `lock` and the packages
-/// append. Only the holds that were listed are broken.
-async fn break_owned(proxies: &mut Proxies, pattern: &[u8], is_confirmed: bool) -> io::Result<Exit> {
-    let mut proxy = Proxy::connect(proxies.choose().await).await?;
-    let mut listed = list_owned(&mut proxy, pattern).await?;
-    listed.extend(list_owned(&mut proxy, &[pattern, b"[/#]", &b"[0-9a-f]".repeat(16)].concat()).await?);
-    drop(proxy);
-    let mut locks = listed.iter().map(Fields::of).collect::<io::Result<Vec<_>>>()?;
-    let mut seen = HashSet::new();
-    locks.retain(|lock| seen.insert((lock.bytes("key"), lock.bytes("holder"))));
-    if locks.is_empty() {
-        log(format_args!("no lock has an owner that matches {}; see `redlock-proxy locks`", printable(pattern)));
-        return Ok(Exit::NotYet);
-    }
-    print(&as_table(&locks, usize::MAX));
-    let question = "Their holders may still be running, and other clients can acquire them immediately. Break them?";
-    if !is_confirmed && !confirm(question, "not broken")? {
-        return Ok(Exit::NotYet);
-    }
-    let (mut proxy, mut broken) = (Proxy::connect(proxies.choose().await).await?, 0);
-    for lock in &locks {
-        let key = lock.bytes("key").ok_or_else(not_a_proxy)?;
-        let failed = |error| io::Error::other(format!("{}: {error}; {broken} broken so far", printable(key)));
-        broken += usize::from(rbreak(&mut proxy, key, &lock.text("holder")).await.map_err(failed)?);
-    }
-    print(&format!("{broken} broken, {} had ended. Their holders may still be running.\n", locks.len() - broken));
-    if locks.len() >= LISTED_LOCKS {
-        log("there may be more: repeat the command");
-    }
-    Ok(Exit::Done)
-}
-
-/// Returns whether `holder` still held the lock.
-async fn rbreak(proxy: &mut Proxy, key: &[u8], holder: &str) -> io::Result<bool> {
-    match proxy.ask(&[b"RBREAK", key, holder.as_bytes()], INSPECT_TIMEOUT).await? {
-        Answer::Integer(broken) => Ok(broken == 1),
-        _ => Err(not_a_proxy()),
-    }
-}
-
-fn no_holder_message(key: &[u8], state: &str) -> String {
-    let key = printable(key);
-    match state {
-        "free" => format!("{key} is not held"),
-        "contested" => format!("{key} is not held on a majority of primaries; its remaining records will expire"),
-        _ => {
-            format!(
-                "cannot determine who holds {key}: no majority of primaries answered; see `redlock-proxy primaries`"
-            )
-        }
-    }
-}
-
-fn described(key: &[u8], found: Fields<'_>, client: String) -> String {
-    let holds = |primary: &&Answer| Fields::of(primary).is_ok_and(|primary| primary.text("state") == "held");
-    let primaries = found.list("primaries");
-    let on = format!("{} of {} primaries", primaries.iter().filter(holds).count(), primaries.len());
-    let known = |text: String| if text.is_empty() { "unknown".to_owned() } else { text };
-    let lines = [
-        ["lock", &printable(key)],
-        ["owner", &known(found.text("owner"))],
-        ["reason", &found.text("reason")],
-        ["client", &known(client)],
-        ["ends in", &found.number("ttl").map_or("never".to_owned(), duration)],
-        ["waiting", &found.number("waiters").unwrap_or(0).to_string()],
-        ["held on", &on],
-        ["holder", &found.text("holder")],
-    ];
-    lines
-        .iter()
-        .filter(|[_, value]| !value.is_empty())
-        .fold(String::new(), |text, [name, value]| text + &format!("{name:8}  {value}\n"))
 }

@@ -1,13 +1,11 @@
 //! `RLOCKS [MATCH pattern] [COUNT n] [OWNER pattern] [DETAILS]`: list the held locks.
 //!
-//! The reply has a map for each holder, in no particular order, with `key` and `RINSPECT`'s `ttl`, `owner`, `holder`,
-//! `mode`, `session`, `waiters`, `incomplete` and `reason`.
+//! The reply has a map for each holder, with `key` and `RINSPECT`'s `ttl`, `owner`, `holder`, `mode`, `session`,
+//! `waiters`, `incomplete` and `reason`.
 //!
-//! - `DETAILS` adds `all_waiters`, `first_waiters` (up to three), `age` and `client`, and can take half a second
-//!   longer. The last two are known for session locks, locks with an `OWNER` (up to 50,000 per proxy), and locks in the
-//!   history.
-//! - The reply is limited to `COUNT` holders (default 1,000, at most 10,000), to 4 MB, and to 500 holders of one shared
-//!   lock. It comes from `SCAN`, and may miss concurrent changes.
+//! - `DETAILS` adds `all_waiters`, `first_waiters` (up to three), `age` and `client`, and can take half a second longer.
+//! - The reply is limited to `COUNT` holders (default 1,000, at most 10,000) and to 4 MB, and begins with the locks that
+//!   have waiters. If it leaves out a holder, each map has the field `partial`.
 //! - While the set waits because it is new or has lost its data, the list has every lock of which any member has a
 //!   proxy's record, marked `incomplete`. If there is none, the reply is `NOQUORUM`.
 
@@ -15,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use redlock_core::lock::{LockMode, Resource, fingerprint};
-use redlock_net::files::affects_layout;
 use redlock_resp::Reply;
 
 use super::rinspect::{bytes, incomplete, millis, mode_word, number, owner_and_reason, text, word};
@@ -108,8 +105,12 @@ impl Rlocks {
     }
 
     /// Builds the reply: an array with one map for each holder of each lock.
-    pub fn found(locks: Vec<HeldLock>) -> Reply {
-        Reply::Array(locks.into_iter().map(HeldLock::into_reply).collect())
+    pub fn found(locks: Vec<HeldLock>, is_partial: bool) -> Reply {
+        // An empty list could not be marked, and would say that no lock is held.
+        if locks.is_empty() && is_partial {
+            return Reply::Error("NOQUORUM some locks could not be read, and no other matches; try again".into());
+        }
+        Reply::Array(locks.into_iter().map(|lock| lock.into_reply(is_partial)).collect())
     }
 }
 
@@ -117,14 +118,14 @@ impl HeldLock {
     /// Returns approximately how many bytes this lock adds to the `RLOCKS` reply.
     pub fn reply_bytes(&self) -> usize {
         let details = self.details.as_ref().map_or(0, |details| {
-            // Other proxies have yet to name the client and the waiters.
-            let names = 1 + details.all_waiters.min(NAMED_WAITERS);
-            150 + details.client.as_ref().map_or(0, String::len) + 100 * names
+            // Other proxies have yet to name the waiters, and perhaps the client.
+            let waiters = details.all_waiters.min(NAMED_WAITERS);
+            90 + details.client.as_ref().map_or(100, String::len) + 100 * waiters
         });
-        200 + details + self.resource.as_bytes().len() + self.token.len() + self.session.as_ref().map_or(0, String::len)
+        150 + details + self.resource.as_bytes().len() + self.token.len() + self.session.as_ref().map_or(0, String::len)
     }
 
-    fn into_reply(self) -> Reply {
+    fn into_reply(self, is_partial: bool) -> Reply {
         let (owner, reason) = owner_and_reason(&self.token);
         let mut fields = vec![
             (word("key"), bytes(self.resource.as_bytes())),
@@ -145,25 +146,9 @@ impl HeldLock {
             fields.push((word("first_waiters"), Reply::Array(first_waiters.into_iter().map(text).collect())));
         }
         fields.extend(reason.map(|reason| (word("reason"), text(reason))));
+        fields.extend(is_partial.then(|| (word("partial"), Reply::Integer(1))));
         Reply::Map(fields)
     }
-}
-
-/// Returns a name for people to read, such that different names look different. One that is empty or has a space is quoted.
-pub fn shown_name(name: &[u8]) -> String {
-    let is_hidden = |c: char| c.is_control() || affects_layout(c) || (c.is_whitespace() && c != ' ');
-    let mut shown = String::new();
-    for chunk in name.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if is_hidden(c) || c == '\\' || c == '"' {
-                shown.extend(c.escape_default());
-            } else {
-                shown.push(c);
-            }
-        }
-        shown.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    if shown.is_empty() || shown.contains(' ') { format!("\"{shown}\"") } else { shown }
 }
 
 /// The command table entry for RLOCKS.

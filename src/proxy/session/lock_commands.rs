@@ -313,18 +313,41 @@ async fn extend(
     lock_session: Option<Arc<LockSession>>,
 ) -> Settled<LockReply> {
     let (resource, token) = record_of(resource, token);
-    let retry = retry(within, wait, &coordinator, client);
+    let retry = retry(within, wait, &coordinator, &client);
+    let (extender, name, secret) = (Arc::clone(&coordinator), resource.clone(), token.clone());
     let extended = match lock_session.clone().zip(session) {
-        None => coordinator.extend_on(lock_session, resource, token, ttl, retry).await,
-        Some(target) => match Box::pin(coordinator.resume(resource, token, ttl, retry, target)).await {
+        None => extender.extend_on(lock_session, name, secret, ttl, retry).await,
+        Some(target) => match Box::pin(extender.resume(name, secret, ttl, retry, target)).await {
             Ok(extended) => extended,
             Err(error) => return unreserved(error),
         },
     };
     match extended {
-        Extended::Extended(extension) => Settled::Timed(LockReply::Extended(extension)),
+        Extended::Extended(extension) => {
+            coordinator.note_renewer(&resource, &token, ttl, &client);
+            Settled::Timed(LockReply::Extended(extension))
+        }
         Extended::Lost => Settled::Reply(Rextend::lost()),
         Extended::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
+    }
+}
+
+async fn extend_several(
+    Rmextend { resources, token, ttl, within, wait }: Rmextend,
+    coordinator: Arc<Coordinator>,
+    client: Arc<ClientPresence>,
+    lock_session: Option<Arc<LockSession>>,
+) -> Settled<LockReply> {
+    let retry = retry(within, wait, &coordinator, &client);
+    match Arc::clone(&coordinator).extend_several(lock_session, resources.clone(), token.clone(), ttl, retry).await {
+        ExtendedSeveral::Extended(extensions) => {
+            for resource in resources.iter() {
+                coordinator.note_renewer(resource, &token, ttl, &client);
+            }
+            Settled::Timed(LockReply::ExtendedSeveral(extensions))
+        }
+        ExtendedSeveral::Lost => Settled::Reply(Rextend::lost()),
+        ExtendedSeveral::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
     }
 }
 
@@ -333,9 +356,9 @@ fn retry(
     within: Option<Duration>,
     wait: Option<Duration>,
     coordinator: &Coordinator,
-    client: Arc<ClientPresence>,
+    client: &Arc<ClientPresence>,
 ) -> Retry {
-    let limit = |time| Within { deadline: coordinator.clock().now().after(time), client };
+    let limit = |time| Within { deadline: coordinator.clock().now().after(time), client: Arc::clone(client) };
     match (within, wait) {
         (Some(validity), _) => Retry::Within(limit(validity)),
         (None, Some(timeout)) => Retry::Wait(limit(timeout)),
@@ -373,14 +396,7 @@ async fn run(
                 ReleasedSeveral::NoQuorum(reason) => no_quorum_reply(reason),
             })
         }
-        LockCommand::Rmextend(Rmextend { resources, token, ttl, within, wait }) => {
-            let retry = retry(within, wait, &coordinator, presence);
-            match coordinator.extend_several(lock_session, resources, token, ttl, retry).await {
-                ExtendedSeveral::Extended(extensions) => Settled::Timed(LockReply::ExtendedSeveral(extensions)),
-                ExtendedSeveral::Lost => Settled::Reply(Rextend::lost()),
-                ExtendedSeveral::NoQuorum(reason) => Settled::Reply(no_quorum_reply(reason)),
-            }
-        }
+        LockCommand::Rmextend(command) => extend_several(command, coordinator, presence, lock_session).await,
         LockCommand::Rinspect(command) => Settled::Reply(operators::inspect(command, &service, &presence).await),
         LockCommand::Rlocks(command) => Settled::Reply(listing::list(command, user, &service, &presence).await),
         LockCommand::Rbreak(_) if !service.rbreak => Settled::Reply(Rbreak::disabled()),

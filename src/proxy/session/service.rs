@@ -125,7 +125,7 @@ impl Service {
             name: name.as_str().into(),
             via: via(config, host, server_info.tcp_port).into(),
             objections: Objections::new(&coordinator, name),
-            details: Details::new(&coordinator, &clients),
+            details: Details::new(&coordinator),
             clock: coordinator.clock(),
             coordinator,
             counters,

@@ -247,7 +247,7 @@ impl Generator {
             }
             "refute_step" => (&["count", "report"], &["10", "20"]),
             "shared_release" => (&["a"], &[&self.token("shared")]),
-            "shared_list" => (&["a"], &[self.random.pick(&["1", "2", "500"])]),
+            "shared_list" => (&["a"], &[self.random.pick(&["1", "2", "500"]), self.random.pick(&["0", "1", "500"])]),
             "repair_read" => (&["a"], &[&token, kind]),
             "repair" => {
                 let step = self
@@ -501,7 +501,7 @@ async fn every_script_does_the_same_on_real_servers() {
         let (mut client, mut outcomes) = (server.connect().await, BTreeMap::<_, BTreeSet<_>>::new());
         for seed in 0..cases {
             let mut generator = Generator::new(seed);
-            for script in scripts::ALL {
+            for script in comparable_scripts() {
                 let outcome =
                     compare(&mut client, Dialect::Plain, script, &mut generator, &format!("{kind}, seed {seed}")).await;
                 outcomes.entry(script.name()).or_default().insert(outcome);
@@ -515,12 +515,17 @@ async fn every_script_does_the_same_on_real_servers() {
     }
 }
 
+/// Each server has its own cursors and order for `SCAN`. The tests of `RLOCKS` run that script on both kinds.
+fn comparable_scripts() -> impl Iterator<Item = &'static Script> {
+    scripts::ALL.iter().copied().filter(|script| script.name() != "scan_locks")
+}
+
 /// A cluster differs in which keys a script may reach. So each script runs until it has had its effect a few times.
 async fn compare_on_clusters(dialect: Dialect) {
     for &kind in Kind::all() {
         let cluster = Cluster::start(kind, 1, 0).await;
         let mut client = ByteClient::connect(&cluster.address(0)).await;
-        for script in scripts::ALL.iter().filter(|it| dialect == Dialect::OneSlot || !it.name().ends_with("_many")) {
+        for script in comparable_scripts().filter(|it| dialect == Dialect::OneSlot || !it.name().ends_with("_many")) {
             let only_reads = script.name() == "trial" || READ_ONLY.contains(&script.name());
             // These have several steps, each of which touches other keys.
             let has_steps = dialect == Dialect::OneShard && ["repair", "reclaim", "permit"].contains(&script.name());

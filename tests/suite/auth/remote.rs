@@ -14,7 +14,7 @@ use super::anonymous::{
     SETTING, UPSTREAM_PASSWORD, assert_locks, assert_refused, guarded, options, with_default_rights, with_password,
 };
 use crate::common::texts::logged;
-use crate::common::{PROXY, get, granted, request, start};
+use crate::common::{Browser, PROXY, get, granted, request, start};
 
 const REMOTE: &str = "192.0.2.1";
 const REMOTE_V6: &str = "2001:db8::1";
@@ -280,20 +280,43 @@ async fn status_page_shows_each_user_what_it_may_inspect() {
     for path in ["/", "/state", "/locks"] {
         assert_eq!(get(&format!("127.0.0.1:{port}"), path).await.status, 401);
         // `red:b`, and `job:a`, who has no right to inspect.
-        for page in [get(&address, path).await, as_user(path, "cmVkOmI=").await, as_user(path, "am9iOmE=").await] {
-            assert_eq!(page.status, 401);
-            assert!(page.headers.contains("www-authenticate: basic") && page.body.contains(SETTING), "{page:?}");
+        let refused = [get(&address, path).await, as_user(path, "cmVkOmI=").await, as_user(path, "am9iOmE=").await];
+        for (index, page) in refused.iter().enumerate() {
+            let is_challenged = index == 0 || path == "/";
+            assert_eq!(page.status, if is_challenged { 401 } else { 403 });
+            assert_eq!(page.headers.contains("www-authenticate: basic"), is_challenged, "{page:?}");
+            assert!(page.body.contains("as `default`") && !page.body.contains(SETTING), "{page:?}");
         }
     }
     // `red:a`, `:own` and `default:own`.
     for (user, expected) in [("cmVkOmE=", [1, 0]), ("Om93bg==", [1, 1]), ("ZGVmYXVsdDpvd24=", [1, 1])] {
         assert_eq!(as_user("/", user).await.status, 200);
         let state = as_user("/locks", user).await.body;
-        assert_eq!(["red:", "blue:"].map(|team| state.matches(team).count()), expected, "{state}");
+        assert_eq!(
+            ["red:", "blue:"].map(|team| state.matches(&format!(r#""key":"{team}"#)).count()),
+            expected,
+            "{state}"
+        );
     }
     for path in ["/metrics", "/live", "/ready", "/ready?for=holders"] {
         assert_eq!(get(&address, path).await.status, 200, "{path}");
     }
+}
+
+#[tokio::test]
+async fn status_page_works_in_a_browser_on_another_machine() {
+    if !is_isolated() {
+        return;
+    }
+    let users = "[{name: red, password: a, inspect: ['red:*']}]";
+    let (_proxy, _holder, port) = with_page(options().await.password("own").set("users", users)).await;
+
+    let mut page = Browser::open(&format!("red:a@{REMOTE}:{port}")).await;
+    let locks = page.shows("locks", &[&format!("red:{port}|127.0.0.1:")]).await;
+    assert!(!locks.contains("blue"), "{locks}");
+    assert_eq!(page.evaluate("isSecureContext").await, false);
+    page.filter("blue").await;
+    page.shows("locks-note", &["No held lock has such a name."]).await;
 }
 
 #[tokio::test]

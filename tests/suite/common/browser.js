@@ -1,5 +1,6 @@
 // Opens the URL in the first argument in Chromium. Evaluates each line of standard input in that page, and prints the result as a
-// line of JSON. It exits if the page throws an error, or violates its content security policy.
+// line of JSON. The line `reload` reloads the page. It exits if the page throws an error, or
+// violates its content security policy.
 "use strict";
 
 const readline = require("node:readline");
@@ -18,7 +19,8 @@ async function main([url, executablePath]) {
   await page.goto(url);
 
   for await (const expression of readline.createInterface({ input: process.stdin })) {
-    console.log(JSON.stringify((await page.evaluate(expression)) ?? null));
+    const result = expression === "reload" ? (await page.reload()).status() : await page.evaluate(expression);
+    console.log(JSON.stringify(result ?? null));
   }
   await browser.close();
 }

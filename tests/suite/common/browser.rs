@@ -54,6 +54,10 @@ impl Browser {
         self.until(id, |text| parts.iter().all(|part| text.contains(part))).await
     }
 
+    pub(crate) async fn reload(&mut self) {
+        self.evaluate("reload").await;
+    }
+
     pub(crate) async fn level(&mut self) -> Json {
         self.evaluate("document.getElementById('status').dataset.level").await
     }

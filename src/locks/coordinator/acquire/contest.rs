@@ -16,7 +16,7 @@ use super::{Attempt, Decided};
 use crate::backoff::Backoff;
 use crate::coordinator::reads::Records;
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator, NoQuorum};
-use crate::limits::{PRIMARIES, RACE_MAX_DURATION};
+use crate::limits::{PRIMARIES, RACE_MAX_DURATION, READERS_LISTED};
 use crate::lock::{
     AcquireVerdict, AcquireVote, AdoptedRecord, Found, Holder, InspectTally, InspectVote, KeyState, Moment, NodeId,
     Permits, Quorum, Race, RaceStep, RaceView, Readers, ReadersVote, Resource, Rival, Sharer, Token, Validity,
@@ -362,7 +362,11 @@ impl Coordinator {
             let semaphore = request.kind.permits();
             let needs_lists =
                 members >= view.quorum.needed() || members > 0 && (!before.is_empty() || semaphore.is_some());
-            let mut lists = if needs_lists { self.reader_lists(resource, Voters::Sound).await.0 } else { Vec::new() };
+            let mut lists = if needs_lists {
+                self.reader_lists(resource, Voters::Sound, READERS_LISTED).await.0
+            } else {
+                Vec::new()
+            };
             if let Some(size) = semaphore {
                 ignore_entries(size, &mut lists, found);
             }

@@ -7,7 +7,6 @@
 //! A `renew` line's `until_ms` is a minute to an hour after its `expires_ms`. A proxy that stops logs the exact expiry
 //! in both fields.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dashmap::DashMap;
@@ -43,8 +42,6 @@ pub(super) struct HoldName {
 struct Hold {
     /// When this proxy first saw the hold.
     since: Moment,
-    /// The holder's address and name, if this proxy granted the lock.
-    client: Option<Arc<str>>,
     expires_at: Moment,
     /// When the latest successful renewal began, or 0 without one.
     renewed_at: Moment,
@@ -57,10 +54,9 @@ struct Hold {
 }
 
 impl Hold {
-    fn new(since: Moment, client: Option<Arc<str>>, expires_at: Moment) -> Self {
+    fn new(since: Moment, expires_at: Moment) -> Self {
         Self {
             since,
-            client,
             expires_at,
             renewed_at: Moment::from_micros(0),
             is_failing: false,
@@ -162,13 +158,13 @@ impl History {
             user = client.user.as_deref(), client = client.address, client_name = client.name.as_deref().map(text),
             fence, waited_ms = millis(waited), validity_ms, time_ms, until_ms, proxy = self.proxy, "lock history"
         );
-        self.track(name, Hold::new(now, Some(client.named().into()), expires_at));
+        self.track(name, Hold::new(now, expires_at));
     }
 
     pub(super) fn renew(&self, name: HoldName, Confirmed { started, ttl }: Confirmed, renewal: Renewal, now: Moment) {
         let expires_at = started.after(ttl.as_duration());
         let Some(mut hold) = self.holds.get_mut(&name) else {
-            let mut hold = Hold { renewed_at: started, ..Hold::new(now, None, expires_at) };
+            let mut hold = Hold { renewed_at: started, ..Hold::new(now, expires_at) };
             self.log_renewal(&name, hold.bound(now), &mut hold, now);
             return self.track(name, hold);
         };
@@ -218,11 +214,6 @@ impl History {
             let (name, hold) = entry.pair_mut();
             self.log_renewal(name, hold.expires_at, hold, now);
         }
-    }
-
-    /// Returns when this proxy granted the lock and to which client, or `None` if it did not.
-    pub(super) fn grant_of(&self, name: &HoldName) -> Option<(Moment, Arc<str>)> {
-        self.holds.get(name).and_then(|hold| Some((hold.since, hold.client.clone()?)))
     }
 
     /// A hold that does not fit is still bounded by its lines, since each of its renewals is then logged.

@@ -1,27 +1,22 @@
 //! Tells the [statistics](super::lock_stats) and the [history](super::history) when holds begin, are renewed and end.
 //!
 //! Both are off by default. One flag guards both, so that they then cost a lock command one load. The
-//! [grants with an owner](super::owned) are always noted.
+//! [grants](super::grants) are always noted.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::grants::KnownGrant;
 use super::history::{End, Granted, Renewal, hold_id};
 use super::lock_stats::LockStats;
-use super::owned::grant_id;
+use crate::adopt::holder_in;
 use crate::coordinator::acquire::{Attempt, Decided};
 use crate::coordinator::{AcquireRequest, ClientPresence, Coordinator};
+use crate::entropy::date;
 use crate::limits::HISTORY_SWEEP_INTERVAL;
-use crate::lock::{Confirmed, FenceNumber, Moment, ReleaseVerdict, Resource, Token, Validity};
-
-/// What this proxy knows about the grant of a held lock.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownGrant {
-    pub granted_at: Moment,
-    /// The address and name of the client that got it.
-    pub client: Option<Arc<str>>,
-}
+use crate::lock::{Confirmed, FenceNumber, Moment, ReleaseVerdict, Resource, Token, Ttl, Validity};
+use crate::set::refill::is_proxy_token_or_reader;
 
 impl Coordinator {
     /// Starts to collect statistics for the locks whose names match `patterns`. Has no effect if there are no patterns,
@@ -49,7 +44,8 @@ impl Coordinator {
         loop {
             tokio::time::sleep(HISTORY_SWEEP_INTERVAL).await;
             self.reporting.history.sweep(self.clock.now());
-            self.reporting.owned.sweep(self.clock.now());
+            self.reporting.grants.sweep(self.clock.now());
+            self.reporting.unix_offset.store(0, Ordering::Relaxed);
         }
     }
 
@@ -58,41 +54,56 @@ impl Coordinator {
         self.reporting.history.close(self.clock.now());
     }
 
-    /// Returns what is known about the grant that `record` stands for, or `None` if this proxy did not make it or has
-    /// no reason to remember it.
-    pub fn known_grant(&self, resource: &Resource, record: &[u8]) -> Option<KnownGrant> {
-        let logged =
-            self.reporting.history.name(resource, record).and_then(|name| self.reporting.history.grant_of(&name));
-        if let Some((granted_at, client)) = logged {
-            return Some(KnownGrant { granted_at, client: Some(client) });
-        }
-        if let Some(known) = self.owned_grant(grant_id(resource.as_bytes(), record)) {
-            return Some(known);
-        }
-        let bound = || self.bound_since(resource, &Token::of_record(record).ok()?);
-        let granted_at = self.stats().and_then(|stats| stats.granted_at(resource, record)).or_else(bound)?;
-        Some(KnownGrant { granted_at, client: None })
+    /// Returns the grant with this [ID](super::grants::grant_id), if this proxy has made or renewed it.
+    pub fn known_grant(&self, id: u64) -> Option<KnownGrant> {
+        self.reporting.grants.find(id)
     }
 
-    /// Returns the grant with this [ID](grant_id), if it has an owner and this proxy has made it.
-    pub fn owned_grant(&self, id: u64) -> Option<KnownGrant> {
-        self.reporting.owned.find(id)
+    /// Returns how long ago `token` was issued, to within a second, if it shows that.
+    pub fn age_of_token(&self, token: &[u8]) -> Option<Duration> {
+        date::age(token, self.unix_time()?).filter(|_| is_proxy_token_or_reader(token))
+    }
+
+    /// Returns the primaries' Unix time. Their clocks are read once between two sweeps, since every token needs it.
+    pub(crate) fn unix_time(&self) -> Option<Duration> {
+        let now = self.clock.now().as_micros();
+        let mut offset = self.reporting.unix_offset.load(Ordering::Relaxed);
+        if offset == 0 {
+            offset = self.wall_clock_ms()?.saturating_mul(1_000).wrapping_sub(now);
+            self.reporting.unix_offset.store(offset, Ordering::Relaxed);
+        }
+        Some(Duration::from_micros(now.wrapping_add(offset)))
     }
 
     pub(crate) fn is_observed(&self) -> bool {
         self.reporting.is_observed.load(Ordering::Relaxed)
     }
 
-    /// Remembers a grant if it has an owner.
-    pub(crate) fn note_owner(&self, attempt: &Attempt, client: &ClientPresence) {
-        let token = attempt.token.as_bytes();
-        if Token::owner_in(token).is_none() {
-            return;
-        }
-        let grant = KnownGrant { granted_at: self.clock.now(), client: Some(client.identity().named().into()) };
+    /// Remembers when and to which client `attempt` is granted.
+    pub(crate) fn note_grant(&self, attempt: &Attempt, client: &ClientPresence) {
         for key in attempt.keys() {
-            let expires_at = key.round.window.started.after(key.round.window.ttl.as_duration());
-            self.reporting.owned.insert(key.resource.as_bytes(), token, grant.clone(), expires_at);
+            let window = key.round.window;
+            let expires_at = window.started.after(window.ttl.as_duration());
+            self.remember(&key.resource, &attempt.token, client, Some(window.started), expires_at);
+        }
+    }
+
+    /// Remembers the client that has just extended a lock, unless another is known.
+    pub fn note_renewer(&self, resource: &Resource, token: &Token, ttl: Ttl, client: &ClientPresence) {
+        self.remember(resource, token, client, None, self.clock.now().after(ttl.as_duration()));
+    }
+
+    fn remember(
+        &self,
+        resource: &Resource,
+        token: &Token,
+        client: &ClientPresence,
+        granted_at: Option<Moment>,
+        expires_at: Moment,
+    ) {
+        if let Some(client) = client.handle() {
+            let grant = KnownGrant { granted_at, client };
+            self.reporting.grants.insert(resource.as_bytes(), token.as_bytes(), grant, expires_at);
         }
     }
 
@@ -138,6 +149,7 @@ impl Coordinator {
 
     /// Notes that a grant was never delivered to its client.
     pub(crate) fn note_withdrawal(&self, resource: &Resource, token: &[u8]) {
+        self.reporting.grants.remove(resource.as_bytes(), token);
         self.stats().inspect(|stats| stats.on_withdrawal(resource, token));
         self.note_end(resource, token, End::Abandoned);
     }
@@ -157,7 +169,7 @@ impl Coordinator {
     fn note_renewal(&self, resource: &[u8], token: &[u8], confirmed: Confirmed, renewal: Renewal) {
         let Confirmed { started, ttl } = confirmed;
         let until = started.after(ttl.as_duration());
-        self.reporting.owned.extend(resource, token, until);
+        self.reporting.grants.extend(resource, token, until);
         if !self.is_observed() {
             return;
         }
@@ -178,6 +190,10 @@ impl Coordinator {
         confirmed: Confirmed,
         client: &ClientPresence,
     ) {
+        let has_new_holder = Token::value_in(old).map(holder_in) != Token::value_in(new.as_bytes()).map(holder_in);
+        let expires_at = confirmed.started.after(confirmed.ttl.as_duration());
+        self.remember(resource, new, client, has_new_holder.then_some(confirmed.started), expires_at);
+
         if self.is_observed()
             && let Some(name) = self.reporting.history.name(resource, new.as_bytes())
             && hold_id(old) != hold_id(new.as_bytes())
@@ -185,7 +201,6 @@ impl Coordinator {
             let client = client.identity();
             let now = self.clock.now();
             self.note_end(resource, old, End::TakenOver(&client));
-            let expires_at = confirmed.started.after(confirmed.ttl.as_duration());
             let validity_ms =
                 self.window(confirmed.started, confirmed.ttl).validity(now).map_or(0, Validity::as_millis);
             let grant =
@@ -205,7 +220,7 @@ impl Coordinator {
         by: Releaser<'_>,
     ) {
         if verdict != ReleaseVerdict::NoQuorum {
-            self.reporting.owned.remove(resource.as_bytes(), token);
+            self.reporting.grants.remove(resource.as_bytes(), token);
         }
         if self.is_observed() {
             self.observe_release(resource, token, started, verdict, by);

@@ -198,12 +198,6 @@ impl LockStats {
         self.patterns_of(resources).for_each(|stats| stats.wait.record(waited));
     }
 
-    /// Returns when the lock was granted to `token`, or `None` if the table of grants has no entry for it.
-    pub(crate) fn granted_at(&self, resource: &Resource, token: &[u8]) -> Option<Moment> {
-        let key = key_of(resource.as_bytes(), token);
-        self.shard(key).holds.get(&key).filter(|hold| hold.is_granted_here).map(|hold| hold.since)
-    }
-
     /// Returns the index of the first pattern that matches the name by which clients know the lock.
     fn pattern_of(&self, resource: &Resource) -> Option<usize> {
         self.matcher.first_match(resource.lock_name())

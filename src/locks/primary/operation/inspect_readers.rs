@@ -18,6 +18,8 @@ use crate::protocol::Answer;
 #[derive(Debug)]
 pub struct InspectReaders {
     pub resource: Resource,
+    /// How many of the holders that expire last are not listed.
+    pub skipped: usize,
     pub ticket: Ticket<ReadersVote>,
 }
 
@@ -31,9 +33,10 @@ impl Exchange for InspectReaders {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        out.script(&SHARED_LIST, 1);
+        out.script(&SHARED_LIST, 2);
         out.key(&self.resource);
         out.integer(READERS_LISTED as u64);
+        out.integer(self.skipped as u64);
     }
 
     fn reply_count(&self, _dialect: Dialect) -> usize {

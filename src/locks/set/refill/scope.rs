@@ -88,6 +88,11 @@ pub(crate) fn is_proxy_token(value: &[u8]) -> bool {
     bytes.ends_with(&token_checksum(&bytes))
 }
 
+/// Like [`is_proxy_token`], but also accepts the token of a shared lock.
+pub fn is_proxy_token_or_reader(value: &[u8]) -> bool {
+    is_proxy_token(value.strip_suffix(b".shared").unwrap_or(value))
+}
+
 /// Returns the trailing hex digits of a value that has the form of a token, `digits` or `prefix:digits`, and otherwise
 /// `None`. The prefix is an owner's name or an adopted lock's value.
 pub(super) fn token_digits(value: &[u8]) -> Option<&[u8; TOKEN_HEX_DIGITS]> {

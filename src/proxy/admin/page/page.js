@@ -7,6 +7,8 @@ const TIMEOUT_MS = 5000;
 const RATE_SAMPLES = 5;
 /** If at least this share of the lock requests fails, the failures are shown as an outage rather than a warning. */
 const OUTAGE_SHARE = 0.01;
+/** The list of locks pauses this many times as long as its search took, which bounds the load on the primaries. */
+const SEARCH_PAUSES = 4;
 /** A primary that has missed a request is shown as in trouble for this long. */
 const MISS_SHOWN_MS = 5000;
 /** The graphs span at least this many samples, so that they do not stretch the first seconds after a start. */
@@ -30,18 +32,52 @@ function fill(element, content, attributes) {
 const make = (name, content, attributes = {}) => fill(document.createElement(name), content, attributes);
 const makeSvg = (name, content, attributes) => fill(document.createElementNS("http://www.w3.org/2000/svg", name), content, attributes);
 
-/** Replaces an element's children, unless the user has selected text in it. */
-function put(id, ...children) {
-  const selection = document.getSelection();
-  if (selection.isCollapsed || !selection.containsNode(at(id), true)) at(id).replaceChildren(...children.map(escapeBidi));
+/** Identifies a child across refreshes: by its `data-key`, or else by its position. */
+const keyOf = (node, index) => `${node.nodeName} ${node.dataset?.key ?? index}`;
+
+/** Makes `parent` show `children`. Nodes that have not changed stay, and with them a selection and the focus. */
+function patch(parent, children) {
+  const previous = new Map([...parent.childNodes].map((node, index) => [keyOf(node, index), node]));
+  const nodes = children.map((child, index) => {
+    const node = previous.get(keyOf(child, index));
+    previous.delete(keyOf(child, index));
+    return node ? update(node, child) : child;
+  });
+
+  const kept = new Set(nodes);
+  for (const node of [...parent.childNodes]) if (!kept.has(node)) node.remove();
+
+  // Moving a node would drop its selection, so the others move around it.
+  let next = parent.firstChild;
+  for (const node of nodes) {
+    const staysPut = node === next || (node.parentNode === parent && getSelection().containsNode(node, true));
+    if (staysPut) next = node.nextSibling;
+    else parent.insertBefore(node, next);
+  }
 }
 
-/** The address of this proxy, for the commands that the page suggests. */
+/** Makes `node` equal to `model`, and returns it. */
+function update(node, model) {
+  if (node instanceof Text) {
+    if (node.data !== model.data) node.data = model.data;
+    return node;
+  }
+
+  // The viewer decides which commands are open.
+  for (const name of node.getAttributeNames()) if (name !== "open" && !model.hasAttribute(name)) node.removeAttribute(name);
+  for (const { name, value } of model.attributes) if (node.getAttribute(name) !== value) node.setAttribute(name, value);
+  patch(node, [...model.childNodes]);
+  return node;
+}
+
+const put = (id, ...children) => patch(at(id), [...make("div", children).childNodes]);
+
+/** What leads a suggested command to this proxy. */
 let via = "";
 
 /** Shows the commands that a message quotes in backticks as code. */
 function withCode(text) {
-  const command = (words) => make("code", words.startsWith("redlock-proxy ") ? `${words} --via ${via}` : words);
+  const command = (words) => make("code", words.startsWith("redlock-proxy ") ? words + via : words);
   return text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? command(part) : part));
 }
 
@@ -123,8 +159,9 @@ const isDown = (primary) => primary.state === "down";
 
 /** Says what to do about the primaries that are down. */
 function remedy({ primaries, voting, quorum }) {
-  const down = primaries.filter(isDown).map((primary) => primary.address);
-  const start = `Start ${down.join(" and ")} again, or remove the cause on ${down.length > 1 ? "their cards" : "its card"}; do not restart the others.`;
+  const step = ({ address, is_stopped: isStopped, problem: cause }) =>
+    isStopped ? `Start ${address} again.` : `Check ${address}${cause ? `: ${cause}` : ""}.`;
+  const start = `${primaries.filter(isDown).map(step).join(" ")} Do not restart the others.`;
   return voting >= quorum ? start : `${start} If too many are gone for good, run \`redlock-proxy primaries begin\`.`;
 }
 
@@ -173,7 +210,7 @@ const detail = (text) => text && make("p", text, { class: "detail" });
 
 function card(role, address, [level, meaning], lines) {
   const heading = [make("p", role, { class: "role" }), make("h3", address), make("p", `${SYMBOLS[level]} ${meaning}`, { class: "state" })];
-  return make("li", [...heading, ...lines], { "data-level": level });
+  return make("li", [...heading, ...lines], { "data-level": level, "data-key": `${role} ${address}` });
 }
 
 function primaryCard(primary) {
@@ -254,62 +291,112 @@ function showFigures({ samples, counters, upstream, latency_us: micros }) {
 const unit = (text) => make("span", text, { class: "unit" });
 const numberCell = (content) => make("td", content, { class: "number" });
 
-function lockRow(lock) {
-  const others = lock.waiters - lock.first_waiters.length;
-  const more = others > 0 && make("small", lock.first_waiters.length > 0 ? `and ${count(others)} more` : count(others));
-  return make("tr", [
-    make("td", [lock.key, lock.kind && make("small", lock.kind)]),
-    make("td", [lock.owner ?? make("code", lock.fingerprint), lock.client && make("small", lock.client), lock.reason && make("q", lock.reason)]),
-    numberCell([unit("held for "), lock.age_ms === null ? "unknown" : duration(lock.age_ms / 1000)]),
-    numberCell([unit("ends in "), lock.left_ms === null ? "never" : duration(lock.left_ms / 1000)]),
-    make("td", [lock.waiters > 0 && unit("waiting:"), ...lock.first_waiters.map((name) => make("div", name)), more]),
-  ]);
+function breakCommand(lock, holder) {
+  if (lock.argument === null) return null;
+  const only = lock.kind ? ` --holder ${holder.fingerprint}` : "";
+  const command = make("code", `redlock-proxy break${via}${only} ${lock.argument}`);
+  return make("details", [make("summary", "how to break"), command], { "data-key": "command" });
 }
 
-function locksNote({ locks, error, is_partial: isPartial, follows_loss: followsLoss }, filter) {
+function waitersCell({ waiters, first_waiters: first }) {
+  const others = waiters - first.length;
+  const more = others > 0 && make("small", first.length > 0 ? `and ${count(others)} more` : count(others));
+  return make("td", [waiters > 0 && unit("waiting:"), ...first.map((name) => make("div", name)), more]);
+}
+
+function holderCell(lock, holder) {
+  const { owner, client, reason, fingerprint } = holder;
+  const name = owner ?? client ?? make("code", fingerprint);
+  return make("td", [name, owner && client && make("small", client), reason && make("q", reason), breakCommand(lock, holder)]);
+}
+
+/** Returns a row for each holder. Only the first shows the waiters. */
+const lockRows = (lock) =>
+  lock.holders.map((holder, index) => {
+    const cells = [
+      make("td", [lock.key, lock.kind && make("small", lock.kind)]),
+      holderCell(lock, holder),
+      numberCell([unit("held for "), holder.age_ms === null ? "unknown" : duration(holder.age_ms / 1000)]),
+      numberCell([unit("ends in "), holder.left_ms === null ? "never" : duration(holder.left_ms / 1000)]),
+      index === 0 ? waitersCell(lock) : make("td", []),
+    ];
+    return make("tr", cells, { "data-key": `${lock.kind ? holder.fingerprint : ""} ${lock.key}` });
+  });
+
+/** Says how much of the whole a partial list shows. */
+function share({ locks, total, is_total_final: isTotalFinal }, filter) {
+  if (locks.length === 0) return `No ${filter ? "match" : "lock"} was found, but the search did not cover all keys.`;
+  if (total > locks.length) return `${count(locks.length)} of ${isTotalFinal ? "about" : "over"} ${one(total, "lock")}.`;
+  return `${one(locks.length, "lock")}, but not all ${isTotalFinal ? "holders are shown" : "keys were searched"}.`;
+}
+
+function locksNote(list, filter) {
+  const { locks, error, is_partial: isPartial, follows_loss: followsLoss } = list;
   if (error) return `The locks cannot be listed: ${error}`;
-  if (followsLoss) return "The set may have lost data. This is what any member still has.";
-  if (isPartial) return "There may be more. Enter a lock's whole name, or run `redlock-proxy locks`.";
+
+  const loss = followsLoss ? "The set may have lost data. This is what any member still has. " : "";
+  if (isPartial) return `${loss}${share(list, filter)} Enter a lock's whole name, or run \`redlock-proxy locks\`.`;
   if (locks.length === 0) return filter ? "No held lock has such a name." : "No lock is held.";
-  return `${one(locks.length, "holder")}, through any proxy.`;
+
+  const holders = sum(locks.map((lock) => lock.holders.length));
+  return loss || `${one(locks.length, "lock")}${holders > locks.length ? ` with ${one(holders, "holder")}` : ""}, through any proxy.`;
 }
 
-function showLocks(list, filter) {
-  put("locks-note", ...withCode(locksNote(list, filter)));
-  put("locks", ...list.locks.map(lockRow));
-  at("locks-frame").hidden = at("locks").rows.length === 0;
+function showLocks(list, filter, pauseMs) {
+  const isSlow = pauseMs > POLL_INTERVAL_MS;
+  const age = isSlow ? ` As of ${new Date().toLocaleTimeString()}; the next search is in ${duration(pauseMs / 1000)}.` : "";
+  put("locks-note", ...withCode(locksNote(list, filter) + age));
+  put("locks", ...list.locks.flatMap(lockRows));
+  at("locks-frame").hidden = list.locks.length === 0;
 }
 
 function showEvents(events) {
   const item = ({ level, text, count: times, ago_s: ago }) => {
     const what = make("span", [text, times > 1 && make("span", ` × ${count(times)}`, { class: "count" })]);
-    return make("li", [make("b", SYMBOLS[level]), what, make("span", `${duration(ago)} ago`, { class: "count" })], { "data-level": level });
+    return make("li", [make("b", SYMBOLS[level]), what, make("span", `${duration(ago)} ago`, { class: "count" })], { "data-level": level, "data-key": text });
   };
   put("events", ...events.map(item));
 }
 
 function show(state) {
-  via = state.via;
+  // `--via` would replace the address that has the password.
+  via = state.has_password ? "" : ` --via ${state.via}`;
   put("name", `on ${state.name}`);
   put("about", `version ${state.version}, running for ${duration(state.uptime_s)}, ${one(state.clients, "client")}`);
   showStatus(state);
   showServers(state);
   showFigures(state);
   showEvents(state.events);
-  put("advice", ...withCode("This page is read-only. To release a stuck lock, run `redlock-proxy break KEY`; it shows the holder and asks first."));
+  const login = state.has_password && ` Its commands take this proxy's address, ${state.via}, and your password from REDLOCK_PROXY_URL.`;
+  put("advice", "This page is read-only.", login);
   put("seen", `As of ${new Date().toLocaleTimeString()}; refreshed every ${POLL_INTERVAL_MS / 1000} seconds.`);
 }
 
 // Polling
 
+/** Why the proxy has refused the viewer. Polling then stops, since each try is a failed login. */
+let refusal = null;
+
 async function get(path) {
   // A page that was opened with a password in its address may not fetch a relative one.
   const answer = await fetch(new URL(path, location.origin + location.pathname), { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if ([401, 403].includes(answer.status)) refusal = (await answer.text()).trim();
   if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
   return answer.json();
 }
 
 let respondedAt = null;
+
+function showFailure(error) {
+  document.body.className = "old";
+  if (refusal) {
+    const age = respondedAt && `The data below is from ${new Date(respondedAt).toLocaleTimeString()}.`;
+    showVerdict("bad", "Reload the page to log in again", [`${capitalize(refusal)}.`, age]);
+  } else {
+    const age = respondedAt && `The data below is ${duration((Date.now() - respondedAt) / 1000)} old.`;
+    showVerdict("bad", "The proxy does not respond", [age ?? String(error.message)]);
+  }
+}
 
 async function pollState() {
   try {
@@ -317,9 +404,8 @@ async function pollState() {
     respondedAt = Date.now();
     document.body.className = "";
   } catch (error) {
-    const age = respondedAt && `The data below is ${duration((Date.now() - respondedAt) / 1000)} old.`;
-    showVerdict("bad", "The proxy does not respond", [age ?? String(error.message)]);
-    document.body.className = "old";
+    showFailure(error);
+    if (refusal) return;
   }
   setTimeout(pollState, POLL_INTERVAL_MS);
 }
@@ -327,19 +413,40 @@ async function pollState() {
 /** Ends the pause before the next request for locks. */
 let hurry = () => {};
 
-async function pollLocks() {
-  for (;;) {
-    const filter = at("filter").value;
-    // This costs the primaries something, so a tab in the background does not ask.
-    if (!document.hidden) {
-      await get(`locks?${encodeURIComponent(filter.toWellFormed())}`).then(
-        (list) => showLocks(list, filter),
-        () => put("locks-note", "The list is out of date."),
-      );
-    }
-    if (filter === at("filter").value) await new Promise((resolve) => setTimeout((hurry = resolve), POLL_INTERVAL_MS));
+/** Shows the locks, and returns the pause before the next search. */
+async function search(filter) {
+  const began = performance.now();
+  try {
+    // A name that is copied from the table may bring the space around its cell.
+    const list = await get(`locks?${encodeURIComponent(filter.trim().toWellFormed())}`);
+    const pauseMs = Math.max(POLL_INTERVAL_MS, SEARCH_PAUSES * (performance.now() - began));
+    showLocks(list, filter, pauseMs);
+    return pauseMs;
+  } catch {
+    put("locks-note", "The list is out of date.");
+    return POLL_INTERVAL_MS;
   }
 }
 
-at("filter").addEventListener("input", () => hurry());
+async function pollLocks() {
+  while (!refusal) {
+    const filter = at("filter").value;
+    // This costs the primaries something, so a tab in the background does not ask.
+    const pauseMs = document.hidden ? POLL_INTERVAL_MS : await search(filter);
+    if (filter === at("filter").value) await new Promise((resolve) => setTimeout((hurry = resolve), pauseMs));
+  }
+}
+
+// The filter is kept in the address, for a reload or a link.
+function readFilter() {
+  at("filter").value = new URLSearchParams(location.hash.slice(1)).get("name") ?? "";
+  hurry();
+}
+
+at("filter").addEventListener("input", () => {
+  location.replace(`#${new URLSearchParams({ name: at("filter").value })}`);
+  hurry();
+});
+addEventListener("hashchange", readFilter);
+readFilter();
 pollState().then(pollLocks);

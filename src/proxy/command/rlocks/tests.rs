@@ -35,6 +35,6 @@ fn a_listed_lock_shows_no_token() {
         is_incomplete: false,
         details: None,
     };
-    let shown = format!("{:?}", Rlocks::found(vec![lock]));
+    let shown = format!("{:?}", Rlocks::found(vec![lock], false));
     assert!(shown.contains("worker") && shown.contains("1500") && !shown.contains(digits), "{shown}");
 }

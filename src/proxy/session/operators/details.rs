@@ -5,24 +5,24 @@
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `grants <lock> <grant>…` | Asks for these grants |
+//! | `grants <grant>…` | Asks for these grants |
 //! | `waiters <lock>` | Asks for the waiters |
-//! | `grant <grant> <age in ms> <client>` | Describes a grant |
+//! | `grant <grant> <age in ms> <client>` | Describes a grant. The age is `-` if the sender has only renewed it |
 //! | `queue <lock> <length> <arrival> <name> …` | Describes the sender's queue, and its first waiters |
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::DashMap;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
-use redlock_core::lock::{Moment, Resource, Token};
+use redlock_core::lock::Resource;
 use redlock_locks::coordinator::{Coordinator, KnownGrant};
+use redlock_locks::set::refill::is_proxy_token_or_reader;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use crate::clients::Clients;
 use crate::command::{HeldLock, reason};
 use crate::limits::{DETAILS_MESSAGE_BYTES, NAMED_WAITERS, PEERS};
 use crate::telemetry::text;
@@ -37,7 +37,6 @@ const REMEMBERED_MESSAGES: usize = 64;
 
 pub(crate) struct Details {
     coordinator: Arc<Coordinator>,
-    clients: Arc<Clients>,
     /// This proxy's open questions, by ID. Each gets the lines of the answers, with their senders.
     open: DashMap<u64, mpsc::Sender<(u64, String)>>,
 }
@@ -45,10 +44,11 @@ pub(crate) struct Details {
 /// What the other proxies have yet to tell, and what they have told.
 #[derive(Default)]
 struct Inquiry {
-    unknown: HashSet<u64>,
+    /// The grants that lack their client or their age, each with whether it has the age.
+    unknown: HashMap<u64, bool>,
     /// The number of each lock's waiters at other proxies, as far as their notices show.
     lengths: HashMap<Resource, usize>,
-    grants: HashMap<u64, (Duration, String)>,
+    grants: HashMap<u64, (Option<Duration>, String)>,
     /// By lock, and then by proxy.
     queues: HashMap<Resource, HashMap<u64, Queue>>,
 }
@@ -60,8 +60,8 @@ struct Queue {
 }
 
 impl Details {
-    pub(in crate::session) fn new(coordinator: &Arc<Coordinator>, clients: &Arc<Clients>) -> Arc<Self> {
-        Arc::new(Self { coordinator: Arc::clone(coordinator), clients: Arc::clone(clients), open: DashMap::new() })
+    pub(in crate::session) fn new(coordinator: &Arc<Coordinator>) -> Arc<Self> {
+        Arc::new(Self { coordinator: Arc::clone(coordinator), open: DashMap::new() })
     }
 
     /// Fills in the details of `locks`. A proxy that does not answer in time only leaves gaps.
@@ -75,7 +75,7 @@ impl Details {
         for lock in locks {
             let Some(details) = &mut lock.details else { continue };
             if let Some((age, client)) = inquiry.grants.remove(&details.grant) {
-                details.age = Some(age);
+                details.age = age.or(details.age);
                 details.client = Some(client);
             }
 
@@ -138,32 +138,23 @@ impl Details {
     /// Returns the lines that answer one line of a question.
     fn answer(&self, line: &str) -> Option<Vec<String>> {
         let mut words = line.split(' ');
-        let (kind, name) = (words.next()?, words.next()?);
-        let lock = lock_in(name)?;
-        if kind == "grants" {
-            return Some(self.describe_grants(&lock, &words.filter_map(|id| id.parse().ok()).collect()));
+        if words.next()? == "grants" {
+            return Some(words.filter_map(|id| self.describe_grant(id.parse().ok()?)).collect());
         }
 
+        let name = words.next()?;
+        let lock = lock_in(name)?;
         let length = Some(self.coordinator.waiters(&lock)).filter(|length| *length > 0)?;
         let first = self.coordinator.first_waiters(&lock, NAMED_WAITERS);
         let first: Vec<String> = first.iter().map(|(arrival, waiter)| format!("{arrival} {}", word(waiter))).collect();
         Some(vec![format!("queue {name} {length} {}", first.join(" "))])
     }
 
-    fn describe_grants(&self, lock: &Resource, wanted: &HashSet<u64>) -> Vec<String> {
-        let now = self.coordinator.clock().now();
-        let line = |id: u64, granted_at: Moment, client: &str| {
-            format!("grant {id} {} {}", now.since(granted_at).as_millis(), word(text(client.as_bytes())))
-        };
-
-        let owned = wanted.iter().filter_map(|id| {
-            let KnownGrant { granted_at, client } = self.coordinator.owned_grant(*id)?;
-            Some(line(*id, granted_at, &client?))
-        });
-        let bound = self.coordinator.bound_grants(lock).into_iter().filter(|(id, ..)| wanted.contains(id));
-        let bound = bound
-            .filter_map(|(id, granted_at, client)| Some(line(id, granted_at, &self.clients.find(client)?.named())));
-        owned.chain(bound).collect()
+    fn describe_grant(&self, id: u64) -> Option<String> {
+        let KnownGrant { granted_at, client } = self.coordinator.known_grant(id)?;
+        let age = granted_at.map(|at| self.coordinator.clock().now().since(at).as_millis().to_string());
+        let client = word(text(client.identity().named().as_bytes()));
+        Some(format!("grant {id} {} {client}", age.as_deref().unwrap_or("-")))
     }
 
     fn send(&self, kind: &str, id: u64, lines: impl IntoIterator<Item = String>) {
@@ -184,25 +175,21 @@ impl Details {
 impl Inquiry {
     /// Notes what other proxies may know of `locks`, and returns the lines that ask for it.
     fn ask_for(&mut self, locks: &[HeldLock]) -> Vec<String> {
-        let mut grants: HashMap<&Resource, Vec<String>> = HashMap::new();
-        for lock in locks.iter().filter(|lock| lock.resource.as_bytes().len() <= NAME_BYTES) {
+        for lock in locks {
             let Some(details) = &lock.details else { continue };
-            if details.age.is_none() && is_remembered(&lock.token) {
-                self.unknown.insert(details.grant);
-                grants.entry(&lock.resource).or_default().push(details.grant.to_string());
+            let has_gap = details.age.is_none() || details.client.is_none();
+            if has_gap && is_proxy_token_or_reader(&lock.token) {
+                self.unknown.insert(details.grant, details.age.is_some());
             }
-            if details.all_waiters > lock.waiters {
+            if details.all_waiters > lock.waiters && lock.resource.as_bytes().len() <= NAME_BYTES {
                 self.lengths.insert(lock.resource.clone(), details.all_waiters - lock.waiters);
             }
         }
 
         let mut lines: Vec<String> =
             self.lengths.keys().map(|lock| format!("waiters {}", word(lock.as_bytes()))).collect();
-        for (lock, ids) in grants {
-            lines.extend(
-                ids.chunks(GRANTS_PER_LINE).map(|ids| format!("grants {} {}", word(lock.as_bytes()), ids.join(" "))),
-            );
-        }
+        let grants: Vec<String> = self.unknown.keys().map(u64::to_string).collect();
+        lines.extend(grants.chunks(GRANTS_PER_LINE).map(|ids| format!("grants {}", ids.join(" "))));
         lines
     }
 
@@ -212,8 +199,13 @@ impl Inquiry {
         match words[..] {
             ["grant", id, age_ms, client] => {
                 let id = id.parse().ok()?;
-                self.grants.insert(id, (Duration::from_millis(age_ms.parse().ok()?), text_in(client)));
-                self.unknown.remove(&id);
+                let age = age_ms.parse().ok().map(Duration::from_millis);
+                let has_age = *self.unknown.get(&id)? || age.is_some();
+                self.grants.insert(id, (age, text_in(client)));
+                // Otherwise the proxy that has granted it may still answer.
+                if has_age {
+                    self.unknown.remove(&id);
+                }
             }
             ["queue", lock, length, ref first @ ..] => {
                 let waiter = |pair: &[&str; 2]| Some((pair[0].parse().ok()?, text_in(pair[1])));
@@ -231,11 +223,6 @@ impl Inquiry {
             |lock| self.queues.get(lock).into_iter().flat_map(HashMap::values).map(|queue| queue.length).sum::<usize>();
         self.unknown.is_empty() && self.lengths.iter().all(|(lock, length)| told(lock) >= *length)
     }
-}
-
-/// Whether the proxy that has granted this record remembers that.
-fn is_remembered(record: &Bytes) -> bool {
-    Token::owner_in(record).is_some() || Token::of_record(record).is_ok_and(|token| token.is_of_session())
 }
 
 fn without_reason(waiter: &str) -> String {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use redlock_core::lock::Resource;
+use redlock_core::lock::{LockState, Permits, Resource};
 use redlock_locks::coordinator::{ClientPresence, LockHolder, NoQuorum, grant_id};
 use redlock_locks::primary::{NoVoteReason, PrimaryState};
 use redlock_locks::set::{PrimarySnapshot, escaped};
@@ -16,11 +16,12 @@ use tokio::time::timeout;
 use crate::command::{GrantDetails, HeldLock, Rlocks, glob};
 use crate::config::User;
 use crate::limits::{
-    CONCURRENT_INSPECTIONS, LISTED_LOCKS_BYTES, PERMITS_PER_READ, PLAN_LISTING_TIME, SHOWN_INSPECTIONS, SHOWN_LOCKS,
-    SHOWN_QUEUES, SHOWN_SCANS, SHOWN_SEARCH_TIME,
+    CONCURRENT_INSPECTIONS, COUNTED_LOCKS, LISTED_LOCKS_BYTES, LISTED_QUEUES, PERMITS_PER_READ, PLAN_LISTING_TIME,
+    READERS_SEARCHED, SHOWN_INSPECTIONS, SHOWN_LOCKS, SHOWN_SEARCH_TIME,
 };
 use crate::router::Patterns;
 use crate::session::Service;
+use crate::telemetry::text;
 
 /// The held locks that an RLOCKS command has found so far, and the remaining budget for its reply.
 struct Listing<'a> {
@@ -30,15 +31,35 @@ struct Listing<'a> {
     visible: Option<&'a Patterns>,
     locks: Vec<HeldLock>,
     names: HashSet<Bytes>,
-    /// Number of locks that may still be added to the `RLOCKS` reply. The field `bytes` has the corresponding budget
-    /// for their total size.
-    remaining_count: usize,
+    /// How many more bytes the reply may have, and how many more names may be inspected.
     bytes: usize,
-    /// How many more `SCAN`s may be sent, and how many more names inspected.
-    scans: usize,
     inspections: usize,
-    /// Whether the scans have ended, and have left out no primary that could reveal another lock.
+    /// Whether a limit has left out a holder or a name. Nothing is added from then on.
+    is_cut: bool,
+    /// Whether some lock's holders could not all be read.
+    has_gaps: bool,
+    /// Whether the search has ended, and has left out no primary that could reveal another lock.
     is_finished: bool,
+    /// The number of names that the current scan has found. After a cut, it goes on until there are `names_to_count`.
+    total: Total,
+    names_to_count: usize,
+}
+
+/// About how many locks match: the number of their names on one primary.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Total {
+    pub(crate) names: usize,
+    /// Whether the scan has reached its end. Otherwise there are more.
+    pub(crate) is_final: bool,
+}
+
+/// What the primaries show under one name.
+struct Found {
+    name: Resource,
+    holders: Vec<HeldLock>,
+    has_gap: bool,
+    /// If the name is that of a semaphore, the permits that may be held.
+    semaphore: Option<Permits>,
 }
 
 /// Why an RLOCKS command could not finish listing the held locks.
@@ -64,11 +85,12 @@ pub(in crate::session) async fn list(
     service: &Arc<Service>,
     client: &ClientPresence,
 ) -> Reply {
-    let mut listing = Listing::new(command.count, user, service, client);
+    let mut listing = Listing::new(user, service, client);
     match listing.fill(&command).await {
         Ok(()) => {
             service.details.complete(&mut listing.locks).await;
-            Rlocks::found(listing.locks)
+            let is_partial = listing.is_partial();
+            Rlocks::found(listing.locks, is_partial)
         }
         Err(error) => Reply::Error(error.into()),
     }
@@ -79,6 +101,7 @@ pub(crate) struct Overview {
     pub(crate) locks: Vec<HeldLock>,
     /// Whether the search has ended before it had seen all locks.
     pub(crate) is_partial: bool,
+    pub(crate) total: Total,
 }
 
 /// Lists the `visible` locks whose names contain `filter`, with a bounded amount of work. The lock of exactly that name, and those
@@ -89,21 +112,20 @@ pub(crate) async fn overview(filter: &[u8], visible: &Patterns, service: &Arc<Se
     let client = ClientPresence::default();
     let mut listing = Listing {
         visible: Some(visible),
-        scans: SHOWN_SCANS,
+        names_to_count: COUNTED_LOCKS,
         inspections: SHOWN_INSPECTIONS,
-        ..Listing::new(SHOWN_LOCKS, None, service, &client)
+        ..Listing::new(None, service, &client)
     };
 
     let named = Resource::new(filter, service.limits.key_bytes).ok().filter(|_| !filter.is_empty());
-    let first = named.into_iter().chain(service.coordinator.most_awaited(SHOWN_QUEUES)).collect();
     let search = async {
-        listing.add(first, &command).await.map_err(NoQuorum::into_text)?;
+        listing.add_with_permits(named.into_iter().collect(), &command).await.map_err(NoQuorum::into_text)?;
         listing.fill(&command).await
     };
     timeout(SHOWN_SEARCH_TIME, search).await.unwrap_or(Ok(()))?;
 
     service.details.complete(&mut listing.locks).await;
-    Ok(Overview { is_partial: !listing.is_finished || listing.is_full(), locks: listing.locks })
+    Ok(Overview { is_partial: listing.is_partial(), total: listing.total, locks: listing.locks })
 }
 
 /// Returns up to `count` locks that are found quickly. Scanning a primary with application data can take minutes, so
@@ -115,24 +137,26 @@ pub(in crate::session) async fn sample(
     client: &ClientPresence,
 ) -> Option<Vec<HeldLock>> {
     let command = Rlocks { pattern: Bytes::from_static(b"*"), count, owner: None, has_details: false };
-    let mut listing = Listing::new(count, user, service, client);
+    let mut listing = Listing::new(user, service, client);
     let _ = timeout(PLAN_LISTING_TIME, listing.fill(&command)).await;
     (listing.is_finished || !listing.locks.is_empty()).then_some(listing.locks)
 }
 
 impl<'a> Listing<'a> {
-    fn new(count: usize, user: Option<&'a User>, service: &'a Arc<Service>, client: &'a ClientPresence) -> Self {
+    fn new(user: Option<&'a User>, service: &'a Arc<Service>, client: &'a ClientPresence) -> Self {
         Self {
             service,
             client,
             visible: user.map(|user| &user.rights.inspect),
             locks: Vec::new(),
             names: HashSet::new(),
-            remaining_count: count,
             bytes: LISTED_LOCKS_BYTES.min(service.limits.output_buffer_bytes / 2),
-            scans: usize::MAX,
             inspections: usize::MAX,
+            is_cut: false,
+            has_gaps: false,
             is_finished: false,
+            total: Total::default(),
+            names_to_count: 0,
         }
     }
 
@@ -145,6 +169,7 @@ impl<'a> Listing<'a> {
             glob::literal(&command.pattern).and_then(|name| Resource::new(&name, service.limits.key_bytes).ok());
         let primaries = (service.server_view(service.clock.now()).primaries)();
         if let Some(name) = named.filter(|_| primaries.wait.is_none()) {
+            self.is_finished = true;
             return self.add_named(name, command).await.map_err(NoQuorum::into_text);
         }
 
@@ -161,10 +186,13 @@ impl<'a> Listing<'a> {
             return Err(no_quorum());
         }
 
+        let awaited = service.coordinator.most_awaited(LISTED_QUEUES);
+        self.add_with_permits(awaited, command).await.map_err(NoQuorum::into_text)?;
+
         let mut missing = if is_incomplete { readable } else { snapshot.quorum.total() - snapshot.quorum.needed() + 1 };
         let mut failure = None;
         for (index, primary) in snapshot.primaries.iter().enumerate().filter(|(_, primary)| is_readable(primary)) {
-            if missing == 0 || self.is_full() {
+            if missing == 0 || (self.is_cut && self.has_counted()) {
                 break;
             }
             match self.read(index, command).await {
@@ -179,7 +207,7 @@ impl<'a> Listing<'a> {
 
         match failure {
             _ if is_incomplete && !self.locks.is_empty() => Ok(()),
-            Some(failure) if missing > 0 && !self.is_full() => {
+            Some(failure) if missing > 0 && !self.is_cut => {
                 Err(format!("NOQUORUM the names of locks could not be read: {failure}"))
             }
             // An empty list could not be marked, and would say that no lock is held.
@@ -188,8 +216,12 @@ impl<'a> Listing<'a> {
         }
     }
 
-    fn is_full(&self) -> bool {
-        [self.remaining_count, self.bytes, self.scans, self.inspections].contains(&0)
+    fn is_partial(&self) -> bool {
+        self.is_cut || self.has_gaps || !self.is_finished
+    }
+
+    fn has_counted(&self) -> bool {
+        self.total.is_final || self.total.names >= self.names_to_count
     }
 
     /// Adds the holders of one lock and of its permits without a scan, whose time would grow with all other keys.
@@ -198,9 +230,22 @@ impl<'a> Listing<'a> {
             return Ok(());
         }
 
-        let mut records = self.service.coordinator.names_of_held_permits(&name, self.client).await?;
+        let mut records = self.service.coordinator.names_of_held_permits(&name, Permits::MAX, self.client).await?;
         records.push(name);
-        self.add(records, command).await
+        self.add(records, command).await.map(drop)
+    }
+
+    /// Adds the holders of `names`, and of their permits, which a scan might not reach.
+    async fn add_with_permits(&mut self, names: Vec<Resource>, command: &Rlocks) -> Result<(), NoQuorum> {
+        for (name, permits) in self.add(names, command).await? {
+            if self.is_cut {
+                break;
+            }
+            // Without a quorum, this is left to the scan.
+            let records = self.service.coordinator.names_of_held_permits(&name, permits, self.client).await;
+            self.add(records.unwrap_or_default(), command).await?;
+        }
+        Ok(())
     }
 
     /// Scans the primary at `index` for locks that `command` asks for, and adds them to the reply that is being
@@ -208,46 +253,61 @@ impl<'a> Listing<'a> {
     async fn read(&mut self, index: usize, command: &Rlocks) -> Result<(), ListError> {
         let primaries = self.service.applicable.as_ref().ok_or(NoVoteReason::NotConnected)?;
         let mut keys = primaries.scan(index, &[b"*", &*command.pattern].concat()).await?;
-        while !self.is_full()
-            && let Some(names) = keys.next().await?
-        {
-            let longest = self.service.limits.key_bytes;
-            let names = names.into_iter().filter_map(|name| Resource::of_record(name, longest).ok()).collect();
+        let longest = self.service.limits.key_bytes;
+
+        self.total = Total::default();
+        while !(self.is_cut && self.has_counted()) {
+            let Some(names) = keys.next().await? else {
+                self.total.is_final = true;
+                break;
+            };
+            let names: Vec<_> = names.into_iter().filter_map(|name| Resource::of_record(name, longest).ok()).collect();
+            self.total.names += names.iter().filter(|name| !name.is_permit() && self.matches(name, command)).count();
             self.add(names, command).await.map_err(ListError::Holders)?;
-            self.scans -= 1;
         }
         Ok(())
     }
 
-    /// Adds the holders of those `names` that `command` asks for.
-    async fn add(&mut self, mut names: Vec<Resource>, command: &Rlocks) -> Result<(), NoQuorum> {
-        names.retain(|record| {
-            let name = record.lock_name();
-            let is_visible = self.visible.is_none_or(|visible| visible.matches(name));
-            is_visible && glob::matches_key(&command.pattern, name) && !self.names.contains(record.as_bytes())
-        });
+    fn matches(&self, record: &Resource, command: &Rlocks) -> bool {
+        let name = record.lock_name();
+        self.visible.is_none_or(|visible| visible.matches(name)) && glob::matches_key(&command.pattern, name)
+    }
+
+    /// Adds the holders of those `names` that `command` asks for. Returns the semaphores among them.
+    async fn add(&mut self, mut names: Vec<Resource>, command: &Rlocks) -> Result<Vec<(Resource, Permits)>, NoQuorum> {
+        if self.is_cut {
+            return Ok(Vec::new());
+        }
+        names.retain(|record| self.matches(record, command) && !self.names.contains(record.as_bytes()));
         if command.owner.is_some() {
             names = self.without_other_owners(&names, command).await;
         }
 
         let Self { service, client, .. } = *self;
         let reads = stream::iter(names).map(|name| read_holders(service, client, command, name));
-        let mut found = reads.buffer_unordered(CONCURRENT_INSPECTIONS);
-        while !self.is_full()
-            && let Some((name, locks)) = found.try_next().await?
+        let mut reads = reads.buffered(CONCURRENT_INSPECTIONS);
+        let mut semaphores = Vec::new();
+        while !self.is_cut
+            && let Some(Found { name, holders, has_gap, semaphore }) = reads.try_next().await?
         {
             self.inspections -= 1;
+            self.has_gaps |= has_gap;
             // A scan may return the same key twice.
-            if locks.is_empty() || !self.names.insert(Bytes::copy_from_slice(name.as_bytes())) {
-                continue;
+            if !holders.is_empty() && self.names.insert(Bytes::copy_from_slice(name.as_bytes())) {
+                holders.into_iter().for_each(|holder| self.push(holder, command));
             }
-            for lock in locks.into_iter().take(self.remaining_count) {
-                self.remaining_count -= 1;
-                self.bytes = self.bytes.saturating_sub(lock.reply_bytes());
-                self.locks.push(lock);
-            }
+            self.is_cut |= self.inspections == 0;
+            semaphores.extend(semaphore.map(|permits| (name, permits)));
         }
-        Ok(())
+        Ok(semaphores)
+    }
+
+    fn push(&mut self, holder: HeldLock, command: &Rlocks) {
+        self.is_cut |= self.locks.len() == command.count || self.bytes == 0;
+        if !self.is_cut {
+            self.bytes = self.bytes.saturating_sub(holder.reply_bytes());
+            self.locks.push(holder);
+        }
     }
 
     /// Drops the names that a quorum holds for another owner. A few commands show that for a whole page of names.
@@ -262,43 +322,56 @@ impl<'a> Listing<'a> {
     }
 }
 
-/// Reads the holders of the lock `name` from a quorum of primaries. Returns `name` and one `RLOCKS` entry for each
-/// holder. Fails if the primaries are overloaded.
+/// Reads the holders of the lock `name` from a quorum of primaries. Fails if the primaries are overloaded.
 async fn read_holders(
     service: &Arc<Service>,
     client: &ClientPresence,
     command: &Rlocks,
     name: Resource,
-) -> Result<(Resource, Vec<HeldLock>), NoQuorum> {
-    service.coordinator.admit_listing(client, &name).await?;
-    let found = service.coordinator.known_holders_of(&name).await;
-    let Some(mode) = found.mode else { return Ok((name, Vec::new())) };
+) -> Result<Found, NoQuorum> {
+    let coordinator = &service.coordinator;
+    coordinator.admit_listing(client, &name).await?;
+    let readers = if command.owner.is_some() { READERS_SEARCHED } else { command.count };
+    let found = coordinator.known_holders_of(&name, readers).await;
+
+    let is_unread = found.state == LockState::Unknown && !found.is_incomplete;
+    let has_gap = is_unread || found.holders.len() < found.count;
+    let semaphore = found.semaphore;
+    let Some(mode) = found.mode else { return Ok(Found { name, holders: Vec::new(), has_gap, semaphore }) };
+
     let lock = name.client_name().into_owned();
-    let waiters = service.coordinator.waiters(&lock);
-    let held = |LockHolder { resource, token, remaining, client }| {
-        let session = service.client_name(client);
-        let details = command.has_details.then(|| {
-            let known = service.coordinator.known_grant(&resource, &token);
-            let age = known.as_ref().map(|known| service.clock.now().since(known.granted_at));
-            GrantDetails {
-                grant: grant_id(resource.as_bytes(), &token),
-                age,
-                client: session.clone().or_else(|| Some(known?.client?.to_string())),
-                all_waiters: service.coordinator.all_waiters(&lock),
-                first_waiters: Vec::new(),
-            }
-        });
+    let waiters = coordinator.waiters(&lock);
+    let held = |holder: LockHolder| {
+        let session = service.client_name(holder.client);
+        let details = command.has_details.then(|| local_details(service, &holder, session.as_deref()));
         HeldLock {
             resource: lock.clone(),
             mode,
-            remaining,
-            token,
+            remaining: holder.remaining,
+            token: holder.token,
             session,
             waiters,
             is_incomplete: found.is_incomplete,
             details,
         }
     };
-    let locks = found.holders.into_iter().filter(|holder| command.wants(&holder.token)).map(held).collect();
-    Ok((name, locks))
+    let holders = found.holders.into_iter().filter(|holder| command.wants(&holder.token)).map(held).collect();
+    Ok(Found { name, holders, has_gap, semaphore })
+}
+
+/// Returns what this proxy knows about a holder. `session` names the connection that the lock is bound to.
+fn local_details(service: &Service, holder: &LockHolder, session: Option<&str>) -> GrantDetails {
+    let coordinator = &service.coordinator;
+    let grant = grant_id(holder.resource.as_bytes(), &holder.token);
+    let known = coordinator.known_grant(grant);
+
+    let age = known.as_ref().and_then(|known| known.granted_at).map(|at| service.clock.now().since(at));
+    let client = session.map(str::to_owned).or_else(|| Some(known?.client.identity().named()));
+    GrantDetails {
+        grant,
+        age: age.or_else(|| coordinator.age_of_token(&holder.token)),
+        client: client.map(|client| text(client.as_bytes())),
+        all_waiters: coordinator.all_waiters(&holder.resource.client_name()),
+        first_waiters: Vec::new(),
+    }
 }

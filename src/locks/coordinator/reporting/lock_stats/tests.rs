@@ -75,7 +75,6 @@ fn a_lock_of_another_proxy_ages_from_its_first_extension_and_counts_nowhere_else
     stats.on_extension(b"a", &token(1), second(5), second(20));
     stats.on_extension(b"b", &token(2), second(7), second(20));
     assert_eq!(stats.collect(second(19))[0].1, HeldNow { count: 0, longest: Duration::from_secs(14) });
-    assert_eq!(stats.granted_at(&name("a"), &token(1)), None);
     stats.on_release(&name("a"), &token(1), ReleaseVerdict::Released, second(19));
     let (all, held) = stats.collect(second(20))[0];
     assert_eq!((all.expired.value(), all.unmatched_releases.value(), held), (0, 1, HeldNow::default()));
@@ -89,7 +88,8 @@ fn the_table_is_bounded_and_recovers_without_a_scrape() {
     let (all, held) = stats.collect(second(1))[0];
     assert_eq!((held.count, all.untracked.value()), (TRACKED_LOCKS as u64, (total - TRACKED_LOCKS) as u64));
     stats.insert(&resource, &token(total), second(11), second(20), &[]);
-    assert_eq!(stats.granted_at(&resource, &token(total)), Some(second(11)));
+    assert_eq!(all.untracked.value(), (total - TRACKED_LOCKS) as u64);
+    assert_eq!(stats.collect(second(12))[0].1, HeldNow { count: 1, longest: Duration::from_secs(1) });
 }
 
 #[test]

@@ -104,7 +104,7 @@ fn readers_are_counted_and_named() {
         (error("LOADING"), ReadersVote::Unknown),
     ] {
         let (votes, ticket) = recorder();
-        let mut operation = InspectReaders { resource: resource(), ticket }.into();
+        let mut operation = InspectReaders { resource: resource(), skipped: 0, ticket }.into();
         assert!(matches!(answered(&mut operation, MODERN, [answer]), Completion::Done));
         assert_eq!(recorded(&votes).0, vote);
     }
