@@ -17,6 +17,9 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
+// Version is the release of redlock-proxy to which this package belongs.
+const Version = "0.10.0"
+
 const (
 	// After this time, a proxy counts as silent.
 	timeout    = 2 * time.Second

@@ -4,6 +4,7 @@
 
 mod guest;
 mod project;
+mod versions;
 
 use std::sync::Arc;
 use std::time::Duration;
