@@ -61,8 +61,8 @@ impl JobTimes {
 /// The next action of a holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HoldingStep {
-    /// Ask the proxy with this index to extend the lock by `ttl`.
-    Renew { proxy: usize, ttl: Duration },
+    /// Ask the proxy with this index to extend the lock by its ttl.
+    Renew { proxy: usize },
     /// Tell the user that the renewal is failing or late. Returned once per renewal.
     Warn,
     /// Act on the job.
@@ -109,10 +109,6 @@ enum Stage {
         kill_at: Moment,
     },
     Killed(StopCause),
-    /// The job has ended, and the lock is kept until `end`.
-    Hold {
-        end: Moment,
-    },
 }
 
 /// The state machine of one held lock and its job.
@@ -219,20 +215,12 @@ impl Holding {
         may_start
     }
 
-    /// Records that the job has ended, and that the lock is still needed until `hold_end`. Returns why the job was
-    /// terminated or should have been, if that is so.
-    pub fn end_job(&mut self, now: Moment, hold_end: Moment) -> Option<StopCause> {
-        match std::mem::replace(&mut self.stage, Stage::Hold { end: hold_end }) {
+    /// Records that the job has ended. The renewals go on. Returns why the job was terminated or should have been, if
+    /// that is so.
+    pub fn end_job(&mut self, now: Moment) -> Option<StopCause> {
+        match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Terminating { cause, .. } | Stage::Killed(cause) => Some(cause),
             _ => (self.kill_at() <= now).then_some(StopCause::Lock),
-        }
-    }
-
-    /// Returns how much longer the lock must be kept after the job.
-    pub fn hold_left(&self, now: Moment) -> Duration {
-        match self.stage {
-            Stage::Hold { end } if !self.is_lost() => end.since(now),
-            _ => Duration::ZERO,
         }
     }
 
@@ -265,7 +253,7 @@ impl Holding {
             Stage::Running { .. } if self.deadline() <= now => terminate(StopCause::Lock),
             Stage::Running { .. } => terminate(StopCause::Time),
             Stage::Terminating { cause, .. } => (Stage::Killed(cause), JobStep::Kill),
-            Stage::Idle | Stage::Killed(_) | Stage::Hold { .. } => return None,
+            Stage::Idle | Stage::Killed(_) => return None,
         };
         self.stage = stage;
         Some(step)
@@ -277,7 +265,7 @@ impl Holding {
             Stage::Granted { give_up_at } => give_up_at,
             Stage::Running { limit } => limit.min(self.deadline()),
             Stage::Terminating { kill_at, .. } => kill_at,
-            Stage::Idle | Stage::Killed(_) | Stage::Hold { .. } => Moment::END,
+            Stage::Idle | Stage::Killed(_) => Moment::END,
         }
     }
 
@@ -287,16 +275,7 @@ impl Holding {
         self.send_at = now.after(delay / self.proxies.count());
         let proxy = self.proxies.current();
         self.proxies.advance();
-        let ttl = match self.stage {
-            // An extension cannot be taken back, so it reaches only slightly beyond the hold. The fraction covers the
-            // usual drift allowance, so that one extension is enough for the last minute.
-            Stage::Hold { end } => {
-                let left = end.since(now);
-                self.times.ttl.min(left.saturating_add(MIN_TTL + left.min(SLOWEST_PACE) / 50))
-            }
-            _ => self.times.ttl,
-        };
-        (self.busy_until[proxy] <= now).then_some(HoldingStep::Renew { proxy, ttl })
+        (self.busy_until[proxy] <= now).then_some(HoldingStep::Renew { proxy })
     }
 
     /// Returns the jittered delay before a retry. It shrinks as the deadline approaches.
@@ -320,10 +299,7 @@ impl Holding {
 
     /// Returns the moment by which a renewal must be confirmed.
     fn deadline(&self) -> Moment {
-        match self.stage {
-            Stage::Hold { .. } => self.until,
-            _ => self.kill_at().before(self.times.grace),
-        }
+        self.kill_at().before(self.times.grace)
     }
 
     fn kill_at(&self) -> Moment {

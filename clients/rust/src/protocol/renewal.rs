@@ -121,7 +121,7 @@ impl<T: Transport> HeldLock<T> {
 
         loop {
             match self.holding.poll(now, random()) {
-                HoldingStep::Renew { proxy, ttl } => self.renew(proxy, ttl),
+                HoldingStep::Renew { proxy } => self.renew(proxy),
                 HoldingStep::Warn => return Some(Event::Delayed),
                 HoldingStep::Job(step) => return Some(Event::Job(step)),
                 HoldingStep::Sleep(at) => {
@@ -159,7 +159,7 @@ impl<T: Transport> HeldLock<T> {
         (self.session, self.lock, self.grant.token)
     }
 
-    fn renew(&mut self, proxy: usize, ttl: Duration) {
+    fn renew(&mut self, proxy: usize) {
         let is_retry = self.renewal.is_some();
         let renewal = self
             .renewal
@@ -173,6 +173,7 @@ impl<T: Transport> HeldLock<T> {
         let mut transport = self.session.take_transport();
         let lock = self.lock.clone();
         let token = self.grant.token.clone();
+        let ttl = self.holding.times().ttl;
         let until = self.holding.until();
         // After one ttl, the reply would be useless. With a long ttl, the hedges at a silent proxy must not pile up.
         let timeout = self.holding.times().pace();

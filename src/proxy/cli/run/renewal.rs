@@ -67,8 +67,7 @@ impl KeptLock {
 
     /// Records the end of the job. Returns why it was terminated or should have been, if that is so.
     pub(super) fn end_job(&mut self) -> Option<StopCause> {
-        let causes: Vec<StopCause> =
-            self.locks_mut().filter_map(|lock| lock.holding.end_job(now(), Moment::END)).collect();
+        let causes: Vec<StopCause> = self.locks_mut().filter_map(|lock| lock.holding.end_job(now())).collect();
         if causes.contains(&StopCause::Lock) { Some(StopCause::Lock) } else { causes.first().copied() }
     }
 

@@ -36,7 +36,7 @@ fn steps(holding: &mut Holding, now_ms: u64) -> Vec<HoldingStep> {
 }
 
 fn renew(proxy: usize) -> HoldingStep {
-    HoldingStep::Renew { proxy, ttl: TTL }
+    HoldingStep::Renew { proxy }
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn the_grace_ends_before_the_validity_does() {
     let mut holding = running(TIMES);
     let steps = [19_799, 19_800, 29_799, 29_800, 40_000].map(|ms| holding.poll_job(at(ms)));
     assert_eq!(steps, [None, Some(TERMINATE), None, Some(JobStep::Kill), None]);
-    assert_eq!(holding.end_job(at(40_000), at(0)), Some(StopCause::Lock));
+    assert_eq!(holding.end_job(at(40_000)), Some(StopCause::Lock));
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn renewal_only_moves_the_deadline_forward() {
     let mut holding = running(TIMES);
     holding.handle_renewed(0, at(10_000), TTL);
     holding.handle_renewed(0, at(5_000), TTL);
-    assert_eq!([29_000, 39_800].map(|ms| holding.clone().end_job(at(ms), at(0))), [None, Some(StopCause::Lock)]);
+    assert_eq!([29_000, 39_800].map(|ms| holding.clone().end_job(at(ms))), [None, Some(StopCause::Lock)]);
     assert_eq!([29_799, 29_900].map(|ms| holding.poll_job(at(ms))), [None, Some(TERMINATE)]);
     holding.handle_renewed(0, at(30_000), TTL);
     assert_eq!(holding.poll_job(at(39_800)), Some(JobStep::Kill), "termination is not cancelled");
@@ -81,7 +81,7 @@ fn a_job_that_times_out_gets_its_grace_period() {
     let mut holding = running(JobTimes { limit: Some(Duration::from_secs(15)), ..TIMES });
     let steps = [14_999, 15_000, 24_999, 25_000].map(|ms| holding.poll_job(at(ms)));
     assert_eq!(steps, [None, Some(JobStep::Terminate(StopCause::Time)), None, Some(JobStep::Kill)]);
-    assert_eq!(holding.end_job(at(25_000), at(0)), Some(StopCause::Time));
+    assert_eq!(holding.end_job(at(25_000)), Some(StopCause::Time));
 }
 
 #[test]
@@ -132,21 +132,21 @@ fn a_cut_renewal_is_repeated_within_its_own_validity() {
     let mut holding = running_for_a_month();
     holding.handle_renewed(0, at(11 * DAY_MS), Duration::from_mins(1));
     assert_eq!(holding.poll(at(11 * DAY_MS), 0), HoldingStep::Sleep(at(11 * DAY_MS + 30_000)));
-    assert_eq!(steps(&mut holding, 11 * DAY_MS + 30_000), [HoldingStep::Renew { proxy: 0, ttl: MONTH }]);
+    assert_eq!(steps(&mut holding, 11 * DAY_MS + 30_000), [renew(0)]);
     assert_eq!(holding.until(), at(31 * DAY_MS));
 }
 
 #[test]
 fn a_long_ttl_is_retried_within_seconds() {
     let mut holding = running_for_a_month();
-    assert_eq!(steps(&mut holding, 11 * DAY_MS), [HoldingStep::Renew { proxy: 0, ttl: MONTH }]);
-    assert_eq!(steps(&mut holding, 11 * DAY_MS + 1_250), [HoldingStep::Renew { proxy: 1, ttl: MONTH }]);
+    assert_eq!(steps(&mut holding, 11 * DAY_MS), [renew(0)]);
+    assert_eq!(steps(&mut holding, 11 * DAY_MS + 1_250), [renew(1)]);
 }
 
 #[test]
-fn a_long_hold_is_extended_only_seconds_beyond_its_end() {
-    let mut holding = running_for_a_month();
-    holding.end_job(at(0), at(12 * DAY_MS));
-    let ttl = Duration::from_millis(DAY_MS + 2_200);
-    assert_eq!(steps(&mut holding, 11 * DAY_MS), [HoldingStep::Renew { proxy: 0, ttl }]);
+fn the_lock_is_renewed_after_the_job_without_a_signal() {
+    let mut holding = running(TIMES);
+    assert_eq!(holding.end_job(at(0)), None);
+    assert_eq!(steps(&mut holding, 9_900), [renew(0)]);
+    assert_eq!(steps(&mut holding, 29_900), [renew(1), HoldingStep::Warn]);
 }

@@ -32,7 +32,6 @@ struct Scenario {
     grace: u64,
     wait: u64,
     job: u64,
-    hold: u64,
     proxies: Vec<Proxy>,
     seed: u64,
 }
@@ -46,9 +45,8 @@ fn scenarios(max_latency: u64, max_outages: usize) -> impl Strategy<Value = Scen
         let proxy = (prop_oneof![1..1_000_u64, 1..ttl_ms * max_latency], vec(outage, 0..=max_outages))
             .prop_map(|(latency, outages)| Proxy { latency, outages });
         let grace = prop_oneof![Just(0), Just(ttl / 3), Just(ttl / 2), 0..ttl / 2];
-        (grace, 0..3 * ttl / 2, 0..3 * ttl, 0..4 * ttl, vec(proxy, 1..4), any::<u64>()).prop_map(
-            move |(grace, wait, job, hold, proxies, seed)| Scenario { ttl, grace, wait, job, hold, proxies, seed },
-        )
+        (grace, 0..3 * ttl / 2, 0..3 * ttl, vec(proxy, 1..4), any::<u64>())
+            .prop_map(move |(grace, wait, job, proxies, seed)| Scenario { ttl, grace, wait, job, proxies, seed })
     })
 }
 
@@ -73,7 +71,7 @@ impl Scenario {
 
 #[derive(Debug, Clone, Copy)]
 enum Message {
-    Request { ttl: u64 },
+    Request,
     Receipt,
     Extended { validity: u64 },
     Gone,
@@ -101,7 +99,7 @@ struct World<'a> {
     until: u64,
     /// When the job ends by itself, if it is running. It ignores SIGTERM.
     job_end: Option<u64>,
-    hold_end: Option<u64>,
+    has_ended: bool,
     terminated_at: Option<u64>,
     has_failed: bool,
 }
@@ -115,7 +113,7 @@ fn micros(time: Duration) -> u64 {
 }
 
 impl<'a> World<'a> {
-    /// Plays the scenario. Returns whether the job and the hold were completed.
+    /// Plays the scenario. Returns whether the job was completed.
     fn play(scenario: &'a Scenario) -> bool {
         let granted_at = scenario.wait + scenario.proxies[0].latency;
         let now = granted_at + scenario.proxies[0].latency;
@@ -132,11 +130,11 @@ impl<'a> World<'a> {
             replied_at: now,
             until,
             job_end: None,
-            hold_end: None,
+            has_ended: false,
             terminated_at: None,
             has_failed: false,
         };
-        while !world.has_failed && (world.job_end.is_some() || world.hold_end.is_none_or(|end| world.now < end)) {
+        while !world.has_failed && !world.has_ended {
             world.step();
         }
         !world.has_failed && world.terminated_at.is_none()
@@ -146,13 +144,12 @@ impl<'a> World<'a> {
         let now = Moment::from_micros(self.now);
         let random = (self.scenario.seed ^ self.now).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         match self.holding.poll(now, random) {
-            HoldingStep::Renew { proxy, ttl } => self.send(proxy, micros(ttl)),
+            HoldingStep::Renew { proxy } => self.send(proxy),
             HoldingStep::Warn => {}
             HoldingStep::Sleep(at) => self.advance(at.as_micros()),
             HoldingStep::Job(JobStep::Ready) => {
                 assert!(self.holding.start_job(now));
                 self.job_end = Some(self.now + self.scenario.job);
-                self.hold_end = Some(self.now + self.scenario.hold);
             }
             HoldingStep::Job(JobStep::GiveUp) => self.has_failed = true,
             HoldingStep::Job(JobStep::Terminate(_)) => {
@@ -174,7 +171,7 @@ impl<'a> World<'a> {
         assert!(!self.scenario.had_a_chance(from, deadline), "a renewal could have succeeded before {deadline}");
     }
 
-    fn send(&mut self, proxy: usize, ttl: u64) {
+    fn send(&mut self, proxy: usize) {
         let Proxy { latency, outages } = &self.scenario.proxies[proxy];
         let outage = outages.iter().find(|(outage, _)| outage.contains(&self.now));
         if matches!(outage, None | Some((_, Outage::Waits))) {
@@ -182,14 +179,11 @@ impl<'a> World<'a> {
             self.in_flight.push(InFlight { arrives_at, sent_at: self.now, proxy, message: Message::Receipt });
         }
         let (arrives_at, message) = match outage {
-            None => (self.now + latency, Message::Request { ttl }),
-            Some((outage, Outage::Stalls | Outage::Waits)) => (outage.end + latency, Message::Request { ttl }),
+            None => (self.now + latency, Message::Request),
+            Some((outage, Outage::Stalls | Outage::Waits)) => (outage.end + latency, Message::Request),
             Some((_, Outage::Refuses)) => (self.now + 2 * latency, Message::Error),
             Some((_, Outage::Drops)) => return,
         };
-        if let (None, Some(hold_end)) = (self.job_end, self.hold_end) {
-            assert!(self.now + ttl <= hold_end + 1_000_000 + ttl / 50, "the lock is extended far beyond the hold");
-        }
         self.in_flight.push(InFlight { arrives_at, sent_at: self.now, proxy, message });
     }
 
@@ -197,15 +191,13 @@ impl<'a> World<'a> {
     fn advance(&mut self, timer: u64) {
         assert!(timer > self.now);
         let arrivals = self.in_flight.iter().map(|message| message.arrives_at);
-        self.now = arrivals.chain(self.job_end.or(self.hold_end)).fold(timer, u64::min);
+        self.now = arrivals.chain(self.job_end).fold(timer, u64::min);
         if self.job_end.is_some() {
             assert!(self.now < self.until && self.now < self.expires_at, "the job outlives its lock");
-        } else if self.hold_end.is_some() && self.until < self.now {
-            self.assert_no_chance(self.until);
-            self.has_failed = true;
         }
-        if let (Some(now), Some(hold_end)) = (self.job_end.take_if(|end| *end == self.now), self.hold_end) {
-            let cause = self.holding.end_job(Moment::from_micros(now), Moment::from_micros(hold_end));
+        if let Some(now) = self.job_end.take_if(|end| *end == self.now) {
+            self.has_ended = true;
+            let cause = self.holding.end_job(Moment::from_micros(now));
             assert_eq!(cause.is_some(), self.terminated_at.is_some());
         }
         while let Some(index) = self.in_flight.iter().position(|message| message.arrives_at == self.now) {
@@ -218,11 +210,11 @@ impl<'a> World<'a> {
         let InFlight { sent_at, proxy, message, .. } = arrived;
         let arrives_at = self.now + self.scenario.proxies[proxy].latency;
         match message {
-            Message::Request { .. } if self.expires_at <= self.now => {
+            Message::Request if self.expires_at <= self.now => {
                 self.in_flight.push(InFlight { arrives_at, message: Message::Gone, ..arrived });
             }
-            Message::Request { ttl } => {
-                let validity = validity_of(ttl);
+            Message::Request => {
+                let validity = validity_of(self.scenario.ttl);
                 self.expires_at = self.expires_at.max(self.now + validity);
                 self.in_flight.push(InFlight { arrives_at, message: Message::Extended { validity }, ..arrived });
             }
@@ -249,7 +241,7 @@ proptest! {
     }
 
     #[test]
-    fn without_outages_every_job_and_hold_is_completed(scenario in scenarios(90, 0)) {
+    fn without_outages_every_job_is_completed(scenario in scenarios(90, 0)) {
         prop_assert!(World::play(&scenario));
     }
 }
