@@ -15,7 +15,11 @@ var (
 	// ErrLost means that the lock has ended, and another client may hold it. If renewals have failed, it is
 	// wrapped together with their last error, so compare with [errors.Is].
 	ErrLost = errors.New("redlock: the lock has ended")
+
+	errAtLimit = fmt.Errorf("%w: it has reached the time for which it may be held", ErrLost)
 )
+
+const defaultTTL = 30 * time.Second
 
 // NoWait, as [Lock.Wait], gives up if the lock is taken. It is one try, which only the context cuts short.
 const NoWait time.Duration = -1
@@ -27,7 +31,10 @@ type Lock struct {
 	// TTL is the time for which the lock outlives a crashed holder, up to 31 days. The default is 30 s.
 	TTL time.Duration
 	// Wait limits the time to wait for the lock: the call returns within 2 s of its end. By default only the context does.
-	Wait          time.Duration
+	Wait time.Duration
+	// HoldAtMost protects against work that hangs: this long after the grant, the term is lost and its renewals stop.
+	// Unless it is released, the lock then expires within its TTL. The default is no limit.
+	HoldAtMost    time.Duration
 	Fence, Shared bool
 	Permits       int
 }
@@ -59,7 +66,7 @@ func (c *Client) hold(ctx context.Context, lock Lock, label string, work func(*T
 }
 
 func (c *Client) begin(waiting, working context.Context, lock Lock, label string) (*Term, error) {
-	lock.TTL = cmp.Or(lock.TTL, 30*time.Second)
+	lock.TTL = cmp.Or(lock.TTL, defaultTTL)
 	granted, err := c.acquire(waiting, lock, label)
 	if err != nil {
 		return nil, err

@@ -1,9 +1,11 @@
 package redlock
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -33,13 +35,16 @@ type Term struct {
 	lastError    atomic.Pointer[error]
 	isReleased   atomic.Bool
 	isBroken     atomic.Bool
+	limit        time.Time
 	mutex        sync.Mutex
 	until        time.Time
 	renewAt      time.Time
 }
 
 func newTerm(ctx context.Context, client *Client, lock Lock, granted *grant) *Term {
-	t := &Term{Fence: granted.fence, Owner: granted.owner, client: client, lock: lock, token: granted.token, until: granted.until}
+	t := &Term{Fence: granted.fence, Owner: granted.owner, client: client, lock: lock, token: granted.token}
+	t.limit = time.Now().Add(cmp.Or(lock.HoldAtMost, math.MaxInt64))
+	t.until = t.capped(granted.until)
 	t.renewAt = renewalTime(granted.sent, granted.until)
 	t.Context, t.cancel = context.WithCancelCause(ctx)
 	// Work that ctx has cancelled still needs its lock to finish.
@@ -74,9 +79,7 @@ func (t *Term) Release() (err error) {
 		err = t.loss()
 	}
 	until := time.Now().Add(t.left())
-	t.stopRenewing()
-	t.cancel(ErrLost)
-	t.invalidate()
+	t.end()
 
 	// The release goes on in the background if the caller has a loss to learn of, or while no proxy answers.
 	released := t.client.background(func() { t.giveBack(until) })
@@ -90,6 +93,12 @@ func (t *Term) Release() (err error) {
 	return nil
 }
 
+func (t *Term) end() {
+	t.stopRenewing()
+	t.cancel(ErrLost)
+	t.invalidate()
+}
+
 // giveBack releases a lock whose validity ends at until.
 func (t *Term) giveBack(until time.Time) {
 	result := t.client.release(t.lock, t.token)
@@ -99,7 +108,21 @@ func (t *Term) giveBack(until time.Time) {
 	}
 }
 
-func (t *Term) loss() error { return withCause(ErrLost, t.lastError.Load()) }
+func (t *Term) loss() error {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	if t.until.Equal(t.limit) {
+		return errAtLimit
+	}
+	return withCause(ErrLost, t.lastError.Load())
+}
+
+func (t *Term) capped(until time.Time) time.Time {
+	if until.After(t.limit) {
+		return t.limit
+	}
+	return until
+}
 
 // left returns the remaining validity, and cancels the context if there is none. A timer could fire too late.
 func (t *Term) left() time.Duration {
@@ -126,7 +149,7 @@ func (t *Term) prolong(sent, until time.Time) {
 		return
 	}
 	if until.After(t.until) {
-		t.until = until
+		t.until = t.capped(until)
 	}
 	// A young set cuts a renewal, and may keep the lock for only that long, whatever an earlier reply has promised.
 	t.renewAt = renewalTime(sent, until)
@@ -143,7 +166,7 @@ func (t *Term) untilRenewal() time.Duration {
 // keep asks one proxy after another, without giving up on a slow one, until the lock is renewed or lost.
 func (t *Term) keep(ctx context.Context) {
 	patience := min(t.lock.TTL, longestRenewal) / 10
-	for t.left() > 0 && sleep(ctx, t.untilRenewal()) {
+	for t.left() > 0 && sleep(ctx, min(t.untilRenewal(), t.left())) {
 		renewal, end := context.WithCancel(ctx)
 		first, isRetried := int(t.client.current.Load()), make([]atomic.Bool, len(t.client.proxies))
 		for index := first; ctx.Err() == nil && t.left() > 0 && t.untilRenewal() <= 0; index++ {

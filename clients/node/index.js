@@ -4,6 +4,7 @@ const { AsyncLocalStorage } = require('node:async_hooks');
 const { hostname } = require('node:os');
 const { setTimeout: sleep } = require('node:timers/promises');
 const { Body } = require('./body.js');
+const { resume } = require('./handover.js');
 const { TIMEOUT, now } = require('./line.js');
 const { Proxies, RETRY_DELAY, isTransient } = require('./proxies.js');
 const { Acquisition, NotAcquiredError, Request } = require('./request.js');
@@ -56,6 +57,16 @@ class Client {
     return this.#acquire(new Request([keys].flat(), THIS_PROCESS, options));
   }
 
+  /** @type {Interface['resume']} */
+  async resume(keys, token, options = {}) {
+    const request = new Request([keys].flat(), THIS_PROCESS, options);
+    const grant = await resume(this.#proxies, request, token);
+    if (grant) return new Term(this.#proxies, request, grant);
+
+    const causes = 'it was released or has expired, or the token is wrong';
+    throw new LockLostError(`this token does not hold the lock on ${request.keys.join(', ')}: ${causes}`);
+  }
+
   /** @type {Interface['campaign']} */
   campaign(election, value, work, options = {}) {
     return this.#hold(new Request([election], value, { ...options, fence: true }), work);
@@ -104,7 +115,7 @@ class Client {
     const entered = this.#entered.getStore();
     const run = async (/** @type {Body} */ body) => {
       const result = await this.#entered.run(new Map(entered).set(name, body), () => body.run(work));
-      body.term.throwIfEnded();
+      body.term.throwIfLost();
       return result;
     };
 

@@ -27,7 +27,8 @@ class Request {
    * @param {string} label
    * @param {import('./types.js').LockOptions} options
    */
-  constructor(keys, label, { ttl = 30_000, wait = Infinity, fence, shared, permits, signal, reentrant }) {
+  constructor(keys, label, { ttl = 30_000, wait = Infinity, holdAtMost = Infinity, fence, shared, permits, signal, reentrant }) {
+    if (!(holdAtMost > 0)) throw new RangeError(`\`holdAtMost\` is ${inspect(holdAtMost)}, and must be above 0 milliseconds`);
     if (typeof wait !== 'number' || Number.isNaN(wait)) {
       warnOnce('wait', `\`wait\` is ${inspect(wait)}, so the call will not wait as intended. Pass a number of milliseconds`);
     }
@@ -38,6 +39,7 @@ class Request {
     this.keys = keys;
     this.label = label;
     this.ttl = Number(ttl);
+    this.holdAtMost = Number(holdAtMost);
     this.giveUp = now() + wait;
     this.waits = wait > 0;
     this.isShared = Boolean(shared);
@@ -323,6 +325,7 @@ class Acquisition {
 }
 
 exports.Acquisition = Acquisition;
+exports.BALANCER_DELAY = BALANCER_DELAY;
 exports.NotAcquiredError = NotAcquiredError;
 exports.Request = Request;
 exports.release = release;

@@ -1,6 +1,7 @@
 // One term of a lock, from its grant to its release.
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
+const { formatToken } = require('./handover.js');
 const { TIMEOUT, now } = require('./line.js');
 const { LONGEST_TIMER, RETRY_DELAY, causeOf, warn, within } = require('./proxies.js');
 const { release } = require('./request.js');
@@ -29,6 +30,7 @@ function lossError(message, cause) {
 
 class Term {
   broken = false;
+  #isDetached = false;
   /** @type {AbortController | undefined} */
   #controller;
   /** @type {LockLostError | undefined} */
@@ -41,6 +43,7 @@ class Term {
   #timer;
   #until = 0;
   #renewAt = 0;
+  #limit;
   #token;
   #proxies;
   #request;
@@ -54,6 +57,7 @@ class Term {
     this.#proxies = proxies;
     this.#request = request;
     this.#token = token;
+    this.#limit = now() + request.holdAtMost;
     this.#prolong(sent, until);
     this.owner = owner;
     this.fence = fence;
@@ -78,6 +82,11 @@ class Term {
     if (!this.#isHeld()) throw this.#loss;
   }
 
+  /** A callback that has detached its lock has not lost it. */
+  throwIfLost() {
+    if (!this.#isDetached) this.throwIfEnded();
+  }
+
   get validity() {
     return this.#isHeld() ? Math.max(0, this.#until - now()) : 0;
   }
@@ -87,6 +96,22 @@ class Term {
     const wasLost = !this.#released && !this.#isHeld();
     await this.end();
     if (wasLost) throw this.#loss;
+  }
+
+  [Symbol.asyncDispose]() {
+    return this.release();
+  }
+
+  detach() {
+    if (!this.#isHeld()) {
+      void this.end();
+      throw this.#loss;
+    }
+    this.#isDetached = true;
+    this.#released = Promise.resolve();
+    this.#lastError = undefined;
+    this.#lose('it was detached');
+    return formatToken(this.#token, this.fence);
   }
 
   /** The release goes on in the background while no proxy answers, or if the caller has a loss to learn of. */
@@ -114,7 +139,9 @@ class Term {
   }
 
   #isHeld() {
-    if (this.#until > 0 && now() >= this.#until) this.#lose('its validity has run out');
+    if (this.#until > 0 && now() >= this.#until) {
+      this.#lose(this.#until === this.#limit ? 'it has reached the time for which it may be held' : 'its validity has run out');
+    }
     return this.#until > 0;
   }
 
@@ -134,7 +161,7 @@ class Term {
    * @param {number} until The end of the validity in its reply.
    */
   #prolong(sent, until) {
-    this.#until = Math.max(this.#until, until);
+    this.#until = Math.min(Math.max(this.#until, until), this.#limit);
     this.#lastError = undefined;
     // A young set cuts a renewal, and may keep the lock for only that long, whatever an earlier reply has promised.
     this.#renewAt = sent + (until - sent) / 3;
@@ -144,9 +171,12 @@ class Term {
   #schedule = () => {
     clearTimeout(this.#timer);
     if (!this.#isHeld()) return;
-    this.#timer = this.#proxies.closing.aborted
-      ? setTimeout(this.#schedule, Math.min(this.#until - now(), LONGEST_TIMER)).unref()
-      : setTimeout(() => this.#renew().then(this.#schedule), Math.max(0, this.#renewAt - now()));
+    const isClosed = this.#proxies.closing.aborted;
+    this.#timer =
+      isClosed || this.#until <= this.#renewAt
+        ? setTimeout(this.#schedule, Math.max(0, Math.min(this.#until - now(), LONGEST_TIMER)))
+        : setTimeout(() => this.#renew().then(this.#schedule), Math.max(0, this.#renewAt - now()));
+    if (isClosed) this.#timer.unref();
   };
 
   /** Asks one proxy after another, without giving up on a slow one, until the lock is renewed or lost. */

@@ -53,6 +53,36 @@ test('a lock is taken and released without a callback', async () => {
   assert.equal(await other.leader('js:apart'), null);
 });
 
+test('`await using` releases a lock, and reports its loss', async () => {
+  await assert.rejects(async () => {
+    await using lock = await one.acquire('js:using');
+    assert.ok(lock.owner.startsWith(await other.leader('js:using')));
+    throw new Error('the work has failed');
+  }, /the work has failed/);
+  assert.equal(await other.leader('js:using'), null);
+
+  await assert.rejects(async () => {
+    await using lock = await one.acquire('js:using', { ttl: 60_000, holdAtMost: 100 });
+    await once(lock.signal, 'abort');
+    assert.throws(() => lock.signal.throwIfAborted(), /may be held/);
+  }, LockLostError);
+  assert.throws(() => one.acquire('js:using', { holdAtMost: 0 }), RangeError);
+});
+
+test('a detached lock outlives its client, and a lost one cannot be detached', async () => {
+  const own = new Client(process.env.PROXIES.split(','));
+  const first = await own.acquire('js:detached', { ttl: 60_000 });
+  const token = first.detach();
+  assert.throws(() => first.detach(), /was detached/);
+  await first.release();
+  own.close();
+
+  const second = await other.resume('js:detached', token, { holdAtMost: 100 });
+  await once(second.signal, 'abort');
+  assert.throws(() => second.detach(), /may be held/);
+  await assertFree('js:detached');
+});
+
 /** Returns a body that fails if it runs beside another one. */
 function alone() {
   let isRunning = false;

@@ -1,3 +1,4 @@
+/// <reference lib="esnext.disposable" />
 import type { RedisOptions } from 'ioredis';
 
 /** Another client held the lock for the whole wait. */
@@ -13,6 +14,8 @@ export interface LockOptions {
   ttl?: number;
   /** Milliseconds to wait for the lock. A silent proxy adds up to 2 s. 0 is one try, without a deadline. The default is no limit. */
   wait?: number;
+  /** Milliseconds after the grant at which the lock is lost and its renewals stop, in case the work hangs. The default is no limit. */
+  holdAtMost?: number;
   fence?: boolean;
   shared?: boolean;
   permits?: number;
@@ -45,17 +48,33 @@ export interface Releasable {
   release(): Promise<void>;
 }
 
+export interface Detachable {
+  /**
+   * Stops the renewals without a release, and returns the token for `resume` or `redlock-proxy unlock`. The lock lasts for its
+   * remaining validity. `signal` aborts, and a later release does nothing. Throws a LockLostError if the lock has ended.
+   */
+  detach(): string;
+}
+
+/** A lock outside a callback. `await using` releases it. */
+export type Acquired<L = Lock> = L & Releasable & Detachable & AsyncDisposable;
+
 export type Work<T, L = Lock> = (lock: L) => T | Promise<T>;
 
 /** The proxies of one set, given as in `REDLOCK_PROXY_URL` or as ioredis URLs. */
 export class Client {
   constructor(urls?: string[], options?: ClientOptions);
   /** Runs `work` under a lock on all `keys`. Rejects with a LockLostError if the lock ends first. */
-  lock<T>(keys: string | string[], work: Work<T, FencedLock>, options: LockOptions & { fence: true }): Promise<T>;
-  lock<T>(keys: string | string[], work: Work<T>, options?: LockOptions): Promise<T>;
+  lock<T>(keys: string | string[], work: Work<T, FencedLock & Detachable>, options: LockOptions & { fence: true }): Promise<T>;
+  lock<T>(keys: string | string[], work: Work<T, Lock & Detachable>, options?: LockOptions): Promise<T>;
   /** Takes a lock on all `keys` until its `release`. Unlike `lock`, it is not re-entrant. */
-  acquire(keys: string | string[], options: LockOptions & { fence: true }): Promise<FencedLock & Releasable>;
-  acquire(keys: string | string[], options?: LockOptions): Promise<Lock & Releasable>;
+  acquire(keys: string | string[], options: LockOptions & { fence: true }): Promise<Acquired<FencedLock>>;
+  acquire(keys: string | string[], options?: LockOptions): Promise<Acquired>;
+  /**
+   * Like `acquire`, but takes up a lock with a token from `detach` or `redlock-proxy lock`. Rejects with a LockLostError unless the
+   * token holds all `keys`. An outage is retried for 5 s, and releases nothing.
+   */
+  resume(keys: string | string[], token: string, options?: Pick<LockOptions, 'ttl' | 'holdAtMost'>): Promise<Acquired>;
   /** Runs `work` as the leader, and then resigns. Followers see `value`. */
   campaign<T>(
     election: string,

@@ -18,6 +18,7 @@ import uuid
 import warnings
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from typing import Any
 from unittest import mock
 
@@ -93,6 +94,82 @@ class Locks(unittest.IsolatedAsyncioTestCase):
         term = self.one.lock("py:apart", fence=True).acquire()
         self.one.close()
         self.assertRaisesRegex(Lost, "the client was closed", term.release)
+
+    def test_a_duration_may_be_a_timedelta(self) -> None:
+        day, brief = timedelta(days=1), timedelta(milliseconds=50)
+        with self.one.lock("py:delta", ttl=2 * day, hold_at_most=day) as term:
+            self.assertTrue(day / 2 < timedelta(seconds=term.validity) <= day)
+            self.assertFalse(term.wait_lost(brief))
+            self.assertRaises(NotAcquired, self.other.lock("py:delta", wait=brief).acquire)
+        with self.one.campaign("py:delta", "me", ttl=day) as term:
+            self.assertTrue(day / 2 < timedelta(seconds=term.validity) <= day)
+        self.assertRaisesRegex(ValueError, "above 0", self.one.lock, "py:delta", hold_at_most=timedelta(0))
+
+    async def test_a_wait_of_none_lasts_until_the_release(self) -> None:
+        async with self.one.lock("py:none"):
+            waiter = asyncio.create_task(self.other.lock("py:none", ttl=2, wait=None).acquire_async())
+            done, _ = await asyncio.wait([waiter], timeout=1)
+            self.assertFalse(done)
+        await (await waiter).release_async()
+
+    def test_a_decorated_function_runs_under_the_lock(self) -> None:
+        @self.one.lock("py:decorated", wait=0)
+        def countdown(number: int) -> int:
+            """Its help."""
+            self.assertRaises(NotAcquired, self.other.lock("py:decorated", wait=0).acquire)
+            return 1 + countdown(number=number - 1) if number else 0
+
+        self.assertEqual((countdown(2), countdown.__doc__), (2, "Its help."))
+        self.assert_free("py:decorated")
+
+    async def test_a_decorated_coroutine_function_runs_under_the_lock(self) -> None:
+        steps = []
+
+        @self.one.lock("py:coroutine")
+        async def work(number: int) -> int:
+            steps.append("begins")
+            self.assertIsNotNone(await self.other.leader_async("py:coroutine"))
+            steps.append("ends")
+            return number
+
+        self.assertTrue(inspect.iscoroutinefunction(work))
+        self.assertEqual(await asyncio.gather(*map(work, range(3))), [0, 1, 2])
+        self.assertEqual(steps, ["begins", "ends"] * 3)
+
+    def test_a_generator_cannot_be_decorated(self) -> None:
+        def rows() -> Iterator[None]:
+            yield
+
+        async def rows_async() -> AsyncIterator[None]:
+            yield
+
+        for function in rows, rows_async:
+            self.assertRaisesRegex(TypeError, "generator", self.one.lock("py:generator"), function)
+
+    def test_a_detached_lock_outlives_its_blocks_and_its_client(self) -> None:
+        with self.one.lock("py:detached", fence=True) as first, self.one.lock("py:detached", fence=True):
+            token = first.detach()
+            self.assertRaisesRegex(Lost, "was detached", first.detach)
+        first.release()
+        self.one.close()
+        with self.other.resume("py:detached", token=token, ttl=timedelta(minutes=1)) as second:
+            self.assertEqual(second.fence, first.fence)
+        self.assert_free("py:detached")
+
+    def test_a_resumed_block_is_joined_only_in_its_own_mode_and_joins_none(self) -> None:
+        for shared in False, True:
+            token = self.one.lock("py:resumed", shared=shared).acquire().detach()
+            with self.one.resume("py:resumed", token=token) as outer:
+                with self.one.lock("py:resumed", shared=shared, wait=0) as inner:
+                    self.assertIs(inner, outer)
+                self.assertRaises(RuntimeError, self.one.lock("py:resumed", shared=not shared, wait=0).__enter__)
+                self.assertRaises(Lost, self.one.resume("py:resumed", token=f"x{token}").__enter__)
+
+    def test_a_lost_lock_cannot_be_detached(self) -> None:
+        term = self.one.lock("py:late", ttl=60, hold_at_most=2).acquire()
+        term.wait_lost()
+        self.assertRaisesRegex(Lost, "may be held", term.detach)
+        self.assert_free("py:late")
 
     def test_a_block_belongs_to_its_context_and_may_end_on_any_thread(self) -> None:
         exclusive, pair = self.one.lock("py:halves", wait=0), self.one.lock("py:pair", permits=2)

@@ -29,9 +29,10 @@ func main() {
 		switch words := strings.Fields(lines.Text()); words[0] {
 		case "take":
 			ctx, cancel := context.WithCancel(context.Background())
-			given := make(chan struct{})
+			given, detached := make(chan struct{}), make(chan struct{})
+			actions["detach "+words[1]] = func() { close(detached) }
 			actions["cancel "+words[1]], actions["give "+words[1]] = cancel, func() { close(given) }
-			go hold(ctx, cancel, locks, given, words[1], words[2:])
+			go hold(ctx, cancel, locks, given, detached, words[1], words[2:])
 		case "leader":
 			leader, err := locks.Leader(context.Background(), words[2])
 			fmt.Println(words[1], leader, err)
@@ -57,23 +58,43 @@ func observe(locks *redlock.Client, job, key string) {
 	}
 }
 
-func hold(ctx context.Context, cancel func(), locks *redlock.Client, given chan struct{}, job string, words []string) {
+// run does the work under the lock that the words of `take` describe.
+func run(ctx context.Context, locks *redlock.Client, words []string, work func(*redlock.Term) error) error {
 	ttl, _ := time.ParseDuration(words[1] + "ms")
-	patience, _ := time.ParseDuration(words[3] + "ms")
-	lock := redlock.Lock{Keys: words[:1], TTL: ttl, Shared: words[2] == "shared"}
+	lock := redlock.Lock{Keys: strings.Split(words[0], ","), TTL: ttl, Shared: words[2] == "shared", Fence: words[2] == "fenced"}
 	switch words[2] {
 	case "once":
 		lock.Wait = redlock.NoWait
 	case "permits":
 		lock.Permits = 2
 	}
+	if len(words) > 4 {
+		lock.HoldAtMost, _ = time.ParseDuration(words[4] + "ms")
+	}
+	if len(words) <= 5 {
+		return locks.Hold(ctx, lock, work)
+	}
+
+	term, err := locks.Resume(ctx, lock, strings.ReplaceAll(words[5], "|", "\n"))
+	if err != nil {
+		return err
+	}
+	return cmp.Or(work(term), term.Release())
+}
+
+func hold(ctx context.Context, cancel func(), locks *redlock.Client, given, detached chan struct{}, job string, words []string) {
+	patience, _ := time.ParseDuration(words[3] + "ms")
 	limit := time.AfterFunc(patience, cancel)
-	err := locks.Hold(ctx, lock, func(term *redlock.Term) error {
+	err := run(ctx, locks, words, func(term *redlock.Term) error {
 		limit.Stop()
 		terms.Store(job, term)
 		fmt.Println(job, "held")
 		select {
 		case <-given:
+		case <-detached:
+			token, err := term.Detach()
+			fmt.Println(job, "detached", term.Owner, strings.ReplaceAll(token, "\n", "|"))
+			return err
 		case <-term.Done():
 			if words[2] == "watch" {
 				fmt.Println(job, "lost")

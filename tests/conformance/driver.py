@@ -5,12 +5,13 @@ import os
 import sys
 from typing import Any
 
-from redlock_proxy import Client, Term
+from redlock_proxy import Client, Lock, Term
 
 locks = Client(*os.environ["PROXIES"].split(","))
 MODES: dict[str, dict[str, Any]] = {
     "exclusive": {},
     "once": {"wait": 0},
+    "fenced": {"fence": True},
     "shared": {"shared": True},
     "permits": {"permits": 2},
     "watch": {},
@@ -18,9 +19,18 @@ MODES: dict[str, dict[str, Any]] = {
 terms: dict[str, Term] = {}
 
 
-async def hold(job: str, given: asyncio.Event, key: str, ttl: str, mode: str, patience: str) -> None:
+def describe(keys: str, ttl: str, mode: str, limit: str = "0", token: str | None = None) -> Lock:
+    # The previous release's package lacks the option.
+    options: dict[str, Any] = {"ttl": int(ttl) / 1000} | ({"hold_at_most": int(limit) / 1000} if int(limit) else {})
+    if token is not None:
+        return locks.resume(*keys.split(","), token=token.replace("|", "\n"), **options)
+    lock: Lock = locks.lock(*keys.split(","), **options, **MODES[mode])
+    return lock
+
+
+async def hold(job: str, given: asyncio.Event, keys: str, ttl: str, mode: str, patience: str, *rest: str) -> None:
     try:
-        lock = locks.lock(key, ttl=int(ttl) / 1000, **MODES[mode])
+        lock = describe(keys, ttl, mode, *rest)
         async with asyncio.timeout(int(patience) / 1000) as limit, lock as term:
             limit.reschedule(None)
             terms[job] = term
@@ -52,6 +62,9 @@ async def main() -> None:
                 given = asyncio.Event()
                 jobs[job] = asyncio.create_task(hold(job, given, *words)), given
             case ["give", job]:
+                jobs[job][1].set()
+            case ["detach", job]:
+                print(job, "detached", terms[job].owner, terms[job].detach().replace("\n", "|"), flush=True)
                 jobs[job][1].set()
             case ["cancel", job]:
                 jobs[job][0].cancel()

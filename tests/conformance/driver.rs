@@ -21,15 +21,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     for line in io::stdin().lines() {
         let line = line?;
         match line.split(' ').collect::<Vec<_>>()[..] {
-            ["take", name, key, ttl, mode, patience] => {
-                let lock = Lock::new(key).ttl(Duration::from_millis(ttl.parse()?));
+            ["take", name, keys, ttl, mode, patience, ref rest @ ..] => {
+                let mut lock = Lock::all(keys.split(',')).ttl(Duration::from_millis(ttl.parse()?));
+                if let Some(limit) = rest.first().filter(|limit| **limit != "0") {
+                    lock = lock.hold_at_most(Duration::from_millis(limit.parse()?));
+                }
                 let lock = match mode {
                     "once" => lock.wait(Duration::ZERO),
+                    "fenced" => lock.fenced(),
                     "shared" => lock.shared(),
                     "permits" => lock.permits(2),
                     _ => lock,
                 };
-                let [cancelled, given] = ["cancel", "give"].map(|verb| {
+                let [cancelled, given, detached] = ["cancel", "give", "detach"].map(|verb| {
                     let (trigger, triggered) = oneshot::channel();
                     triggers.insert(format!("{verb} {name}"), trigger);
                     triggered
@@ -37,7 +41,8 @@ fn main() -> Result<(), Box<dyn Error>> {
                 let patience = Duration::from_millis(patience.parse()?);
                 let queries =
                     (mode == "watch").then(|| Arc::clone(validity_queries.entry(name.to_owned()).or_default()));
-                let job = Job { name: name.to_owned(), patience, cancelled, given, queries };
+                let token = rest.get(1).map(|token| token.replace('|', "\n"));
+                let job = Job { name: name.to_owned(), token, patience, cancelled, given, detached, queries };
                 runtime.spawn(job.run(locks.clone(), lock));
             }
             ["validity", name] => validity_queries.get(name).ok_or("no such job")?.notify_one(),
@@ -61,9 +66,12 @@ async fn observe(name: String, mut observer: Observer) {
 
 struct Job {
     name: String,
+    /// The token to resume.
+    token: Option<String>,
     patience: Duration,
     cancelled: oneshot::Receiver<()>,
     given: oneshot::Receiver<()>,
+    detached: oneshot::Receiver<()>,
     /// The queries for its validity, in the mode `watch`.
     queries: Option<Arc<Notify>>,
 }
@@ -77,13 +85,24 @@ impl Job {
     }
 
     async fn hold(&mut self, locks: &Client, lock: Lock) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let take = async {
+            match &self.token {
+                Some(token) => locks.resume(lock, token).await,
+                None => locks.acquire(lock).await,
+            }
+        };
         let term = tokio::select! {
-            term = locks.acquire(lock) => term?,
+            term = take => term?,
             _ = timeout(self.patience, &mut self.cancelled) => Err(format!("cancelled: {:?}", locks.last_error()))?,
         };
         println!("{} held", self.name);
         tokio::select! {
             _ = &mut self.given => {}
+            Ok(()) = &mut self.detached => {
+                let owner = term.owner().to_owned();
+                println!("{} detached {owner} {}", self.name, term.detach()?.replace('\n', "|"));
+                return Ok(());
+            }
             () = watch(&self.name, &term, self.queries.as_deref()) => {}
         }
         Ok(term.release().await?)

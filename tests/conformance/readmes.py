@@ -1,12 +1,16 @@
 """Follows the packages' READMEs: each way to install in a new folder, and then every example, type-checked and run."""
 
+import contextlib
+import http.client
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 CLIENTS = Path(__file__).resolve().parents[2] / "clients"
@@ -93,6 +97,23 @@ class Readmes(unittest.TestCase):
             leader.kill()
         self.assertRegex(line, rb"writing the report" if "@Scheduled" in source else rb"leading with \d+")
 
+    def run_service(self, module: str) -> None:
+        """FastAPI must answer more concurrent requests for one lock than its pool has threads."""
+
+        def post(_: int) -> int:
+            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=120)) as connection:
+                connection.request("POST", "/checkout")
+                return connection.getresponse().status
+
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            port = listener.getsockname()[1]
+            command = ["uvicorn", "--fd", str(listener.fileno()), "--log-level", "warning", f"{module}:app"]
+            server = subprocess.Popen(command, cwd=self.folder, env=self.variables, pass_fds=[listener.fileno()])
+            self.addCleanup(server.wait)
+            self.addCleanup(server.kill)
+            with ThreadPoolExecutor(60) as pool:
+                self.assertEqual(set(pool.map(post, range(60))), {200})
+
     def test_python(self) -> None:
         for script in blocks("python", "sh"):
             self.install(script)
@@ -100,7 +121,10 @@ class Readmes(unittest.TestCase):
             self.assert_licensed("redlock_proxy_client-*.dist-info/licenses")
         for number, source in enumerate(blocks("python", "python")):
             (self.folder / f"example{number}.py").write_text(source)
-            self.run_example(source, f"python -u example{number}.py")
+            if "FastAPI" in source:
+                self.run_service(f"example{number}")
+            else:
+                self.run_example(source, f"python -u example{number}.py")
         self.shell("mypy --strict example*.py")
 
     def test_node(self) -> None:

@@ -10,11 +10,13 @@ import time
 import warnings
 import weakref
 from collections.abc import AsyncIterator, Iterator
+from datetime import timedelta
 from typing import Any, Literal, overload
 
 import redis
 
-from ._clock import now
+from ._clock import now, seconds
+from ._handover import mode_of, parse_token
 from ._line import TIMEOUT
 from ._lock import FencedLock, Lock
 from ._proxies import RETRY_DELAY, Proxies, is_transient
@@ -54,14 +56,22 @@ class Client:
         self._lease: _Lease | None = None
 
     @overload
-    def lock(self, *keys: str, ttl: float = ..., wait: float = ..., fence: Literal[True]) -> FencedLock: ...
+    def lock(
+        self,
+        *keys: str,
+        ttl: float | timedelta = ...,
+        wait: float | timedelta | None = ...,
+        hold_at_most: float | timedelta | None = ...,
+        fence: Literal[True],
+    ) -> FencedLock: ...
 
     @overload
     def lock(
         self,
         *keys: str,
-        ttl: float = ...,
-        wait: float = ...,
+        ttl: float | timedelta = ...,
+        wait: float | timedelta | None = ...,
+        hold_at_most: float | timedelta | None = ...,
         fence: bool = ...,
         shared: bool = ...,
         permits: int | None = ...,
@@ -70,23 +80,39 @@ class Client:
     def lock(
         self,
         *keys: str,
-        ttl: float = 30,
-        wait: float = math.inf,
+        ttl: float | timedelta = 30,
+        wait: float | timedelta | None = None,
+        hold_at_most: float | timedelta | None = None,
         fence: bool = False,
         shared: bool = False,
         permits: int | None = None,
     ) -> Lock:
-        """Returns a lock on all of `keys`, for `with`, `async with` or `acquire`. Times are in seconds."""
+        """Returns a lock on all of `keys`, for `with`, `async with` or `acquire`, or as a decorator.
+
+        Numbers are seconds, and None is no limit. `hold_at_most` after the grant, the lock is lost.
+        """
         if len(keys) > 1 and isinstance(keys[0], str | bytes) and isinstance(keys[-1], int | float):
             advice = "Pass a time as ttl= or wait=, and a key as a string"
             warnings.warn(f"lock() takes this number as a further key. {advice}", stacklevel=2)
         mode = ("FENCE",) * fence + ("SHARED",) * shared + (() if permits is None else ("PERMITS", str(permits)))
-        request = Request(keys, ttl, wait, mode, f"{socket.gethostname()}:{os.getpid()}")
+        label = f"{socket.gethostname()}:{os.getpid()}"
+        request = Request(keys, seconds(ttl), seconds(wait), mode, label, seconds(hold_at_most))
         return FencedLock(self, request) if fence else Lock(self, request)
 
-    def campaign(self, election: str, value: str, *, ttl: float = 30) -> FencedLock:
+    def resume(
+        self, *keys: str, token: str, ttl: float | timedelta = 30, hold_at_most: float | timedelta | None = None
+    ) -> Lock:
+        """Like `lock`, but takes up a lock with a token from `Term.detach` or `redlock-proxy lock`.
+
+        Entering raises Lost unless the token holds all `keys`. An outage is retried for 5 s, and releases nothing.
+        """
+        token, fence = parse_token(token)
+        request = Request(keys, seconds(ttl), 0, mode_of(token, fence), "", seconds(hold_at_most), token, fence)
+        return Lock(self, request)
+
+    def campaign(self, election: str, value: str, *, ttl: float | timedelta = 30) -> FencedLock:
         """Returns a lock whose block runs as the leader. Followers see `value`. Leaving the block resigns."""
-        return FencedLock(self, Request((election,), ttl, math.inf, ("FENCE",), value))
+        return FencedLock(self, Request((election,), seconds(ttl), math.inf, ("FENCE",), value))
 
     def leader(self, election: str) -> str | None:
         """Returns the leader's value, or None if there is no leader. Raises a RedisError if no proxy can tell."""

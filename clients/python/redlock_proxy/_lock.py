@@ -1,13 +1,15 @@
 """Locks as `with` blocks, and which blocks may share one term."""
 
 import asyncio
+import functools
+import inspect
 import sys
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ._pairing import Pairing, pair, paired
 from ._request import Request
@@ -122,6 +124,22 @@ class Lock:
             term._add_cause(error)
             raise
 
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
+        """Decorates a `def` or an `async def`, so that each call runs in a block of this lock."""
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError("a generator runs after its call has returned: use a `with` block inside it")
+
+        def locked(*args: P.args, **kwargs: P.kwargs) -> R:
+            with self:
+                return function(*args, **kwargs)
+
+        async def locked_async(*args: P.args, **kwargs: P.kwargs) -> Any:
+            async with self:
+                return await cast(Any, function(*args, **kwargs))
+
+        wrapper: Any = locked_async if inspect.iscoroutinefunction(function) else locked
+        return functools.wraps(function)(wrapper)
+
     def __enter__(self) -> Term:
         block = self._new_block(sys._getframe(1))
         try:
@@ -171,7 +189,10 @@ class Lock:
         return block
 
     def _outer_block(self) -> Block | None:
-        for block in _enclosing():
+        # Joining a block would skip the check of the token.
+        if self._request.token is not None:
+            return None
+        for block in reversed(_enclosing()):
             other, is_own = block.term._request, not block.term._is_inherited
             is_same_client = (lock := block.lock) and lock._client is self._client
             if is_same_client and set(other.keys) == set(self._request.keys) and is_own:

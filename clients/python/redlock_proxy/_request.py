@@ -35,6 +35,17 @@ class Request:
     wait: float
     mode: Words
     label: str
+    hold_at_most: float = math.inf
+    token: str | None = None
+    """The token to resume, instead of acquiring the lock."""
+    fence: int | None = None
+    """The fencing token that came with it."""
+
+    def __post_init__(self) -> None:
+        if not math.isfinite(self.ttl):
+            raise ValueError("a lock needs a finite ttl")
+        if not self.hold_at_most > 0:
+            raise ValueError("hold_at_most must be above 0, or None for no limit")
 
     def command(self, verb: str, *arguments: str | int) -> Words:
         if len(self.keys) == 1:

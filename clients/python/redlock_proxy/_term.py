@@ -5,13 +5,15 @@ import contextlib
 import itertools
 import math
 import os
+from datetime import timedelta
 
 import redis
 
-from ._clock import now
+from ._clock import now, seconds
+from ._handover import format_token, resume
 from ._line import TIMEOUT, Unsent, Words
 from ._proxies import RETRY_DELAY, Claim, Lane, Proxies, cause_of, log
-from ._request import Acquisition, Request, release
+from ._request import Acquisition, Grant, Request, release
 from ._threads import DONE, Outcome
 
 QUICK_RENEWAL = 0.5
@@ -44,9 +46,11 @@ class Term:
         self._token = ""
         self._until = 0.0
         self._renew_at = 0.0
+        self._limit = math.inf
         self._why = "its validity has run out"
         self._last_error: redis.RedisError | None = None
         self._is_released = False
+        self._is_detached = False
         self._awaits_release = False
         self._running: asyncio.Task[None] | None = None
         self._granted: Outcome[None] = Outcome()
@@ -70,9 +74,9 @@ class Term:
             cause = f" ({self._last_error})" if self._last_error else ""
             raise Lost(f"the lock on {self._request.name} has ended: {why}{cause}") from self._last_error
 
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    def wait_lost(self, timeout: float | timedelta | None = None) -> bool:
         """Blocks until the lock ends or `timeout` seconds pass. Returns whether it has ended."""
-        deadline = now() + (math.inf if timeout is None else timeout)
+        deadline = now() + seconds(timeout)
         # The waiter has its own timer, since a log handler of the application can block the package's loop.
         while validity := self.validity:
             if now() >= deadline:
@@ -101,6 +105,19 @@ class Term:
         finally:
             await self._end().result_async()
 
+    def detach(self) -> str:
+        """Stops the renewals without a release, and returns the token for `Client.resume` or `redlock-proxy unlock`.
+
+        The lock lasts for its remaining validity. This term ends, and leaving its block does nothing. Raises Lost if it
+        had ended before. It does not block.
+        """
+        try:
+            self.check()
+            self._is_detached = True
+        finally:
+            self._end()
+        return format_token(self._token, self.fence)
+
     @property
     def _is_inherited(self) -> bool:
         return self._proxies.process != os.getpid()
@@ -123,7 +140,7 @@ class Term:
     def _end(self) -> Outcome[None]:
         """The outcome is set once the caller may go on. A second call completes one that was interrupted."""
         if self.held:
-            self._why, self._last_error = "it was released", None
+            self._why, self._last_error = "it was detached" if self._is_detached else "it was released", None
             # A lost lock is released in the background, so that the caller learns of the loss immediately.
             self._awaits_release = True
         self._is_released = True
@@ -156,7 +173,7 @@ class Term:
 
     async def _give_back(self, running: asyncio.Task[None], until: float) -> None:
         await asyncio.wait([running])
-        if not self._token:
+        if not self._token or self._is_detached:
             return
 
         released = await release(self._proxies, self._request, self._token)
@@ -167,16 +184,28 @@ class Term:
             log.warning("the lock on %s was broken before its release: others may have held it", self._request.name)
 
     async def _run(self) -> None:
-        grant = await self._acquisition.run()
+        grant = await self._obtain()
+        self._limit = now() + self._request.hold_at_most
         self.owner, self._token, self.fence = grant.owner, grant.token, grant.fence
         self._prolong(grant.sent, grant.until)
         self._granted.set(None)
         while self.held:
-            await asyncio.sleep(self._renew_at - now())
-            await self._renew()
+            await asyncio.sleep(min(self._renew_at, self._until) - now())
+            if self._renew_at < self._until:
+                await self._renew()
+
+    async def _obtain(self) -> Grant:
+        if self._request.token is None:
+            return await self._acquisition.run()
+        if grant := await resume(self._proxies, self._request, self._request.token):
+            return grant
+        causes = "it was released or has expired, or the token is wrong"
+        raise Lost(f"this token does not hold the lock on {self._request.name}: {causes}")
 
     def _prolong(self, sent: float, until: float) -> None:
-        self._until, self._last_error = max(self._until, until), None
+        self._until, self._last_error = min(max(self._until, until), self._limit), None
+        if until >= self._limit:
+            self._why = "it has reached the time for which it may be held"
         # A young set cuts a renewal, and may keep the lock for only that long, whatever an earlier reply has promised.
         self._renew_at = sent + (until - sent) / 3
 

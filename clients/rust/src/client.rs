@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use crate::connection::Endpoint;
 use crate::pool::{Pool, TIMEOUT};
 use crate::protocol::MIN_TTL;
+use crate::task::Origin;
 use crate::tls::TlsSource;
 use crate::{Error, Lock, Term, task};
 
@@ -72,7 +73,24 @@ impl Client {
         self.acquire_as(lock, Arc::clone(&self.owner_prefix)).await
     }
 
+    /// Takes up a lock with a token from [`Term::detach`] or `redlock-proxy lock`, and renews it like
+    /// [`acquire`](Self::acquire). Fails with [`Error::Lost`] unless the token holds all keys of `lock`.
+    ///
+    /// Only the keys, the ttl and the limit of `lock` apply: the token decides the mode. An outage is retried for 5 s. A
+    /// failure releases nothing.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the lock held. If it has just been confirmed, that is like dropping the term.
+    pub async fn resume(&self, lock: Lock, token: &str) -> Result<Term, Error> {
+        self.begin(lock.wait(Duration::ZERO), Origin::Token(token.to_owned())).await
+    }
+
     pub(crate) async fn acquire_as(&self, lock: Lock, owner_prefix: Arc<str>) -> Result<Term, Error> {
+        self.begin(lock, Origin::Request { owner_prefix }).await
+    }
+
+    async fn begin(&self, lock: Lock, origin: Origin) -> Result<Term, Error> {
         if lock.ttl < MIN_TTL {
             return Err(Error::Invalid(format!("the ttl is {:?}, and must be at least {MIN_TTL:?}", lock.ttl)));
         }
@@ -80,7 +98,7 @@ impl Client {
         // One try ends with its attempts, which have timeouts of their own.
         let limit = if lock.wait.is_zero() { Duration::MAX } else { lock.wait.saturating_add(OVERTIME) };
         let runtime = self.pool.runtime.get_or_start()?;
-        let (task, outcome) = task::spawn(runtime, self, lock, owner_prefix);
+        let (task, outcome) = task::spawn(runtime, self, lock, origin);
         match runtime.timeout(limit, outcome).await {
             Ok(Ok(outcome)) => Ok(Term::new(task, outcome?)),
             Ok(Err(_)) => Err(Error::Unavailable(task::STOPPED.to_owned())),

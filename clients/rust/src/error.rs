@@ -16,7 +16,8 @@ pub enum Error {
     /// A URL or the request is invalid.
     #[error("invalid argument: {0}")]
     Invalid(String),
-    /// The lock was not renewed in time, and another client may hold it. The text is the last error.
+    /// The lock was not renewed in time, has reached [its limit](crate::Lock::hold_at_most), or had ended before it was
+    /// [resumed](crate::Client::resume). Another client may hold it. The text is the reason or the last error.
     #[error("the lock has ended: {0}")]
     Lost(String),
     /// The lock was gone before the end of its validity, as after `RBREAK`. It may have had two holders.

@@ -34,6 +34,7 @@ mod connection;
 mod descriptors;
 mod election;
 mod error;
+mod handover;
 mod lock;
 mod log;
 mod pool;

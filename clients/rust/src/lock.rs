@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::protocol::JobTimes;
+
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// What [`Client::acquire`](crate::Client::acquire) takes. By default, the lock is exclusive, has a ttl of 30 s, and
@@ -16,6 +18,7 @@ pub struct Lock {
     pub(crate) keys: Arc<[String]>,
     pub(crate) ttl: Duration,
     pub(crate) wait: Duration,
+    pub(crate) hold_limit: Option<Duration>,
     pub(crate) is_fenced: bool,
     pub(crate) is_shared: bool,
     pub(crate) permits: Option<u16>,
@@ -33,6 +36,7 @@ impl Lock {
             keys: keys.into_iter().map(Into::into).collect(),
             ttl: DEFAULT_TTL,
             wait: Duration::MAX,
+            hold_limit: None,
             is_fenced: false,
             is_shared: false,
             permits: None,
@@ -52,6 +56,12 @@ impl Lock {
         Self { wait, ..self }
     }
 
+    /// Protects against work that hangs: this long after the grant, the term is lost and its renewals stop. Unless it is
+    /// released or dropped, the lock then expires within its ttl.
+    pub fn hold_at_most(self, limit: Duration) -> Self {
+        Self { hold_limit: Some(limit), ..self }
+    }
+
     /// Requests a [fencing token](crate::Term::fence).
     pub fn fenced(self) -> Self {
         Self { is_fenced: true, ..self }
@@ -65,5 +75,10 @@ impl Lock {
     /// Requests one permit of a semaphore that has `total`, from 1 to 1,024. All clients must pass the same number.
     pub fn permits(self, total: u16) -> Self {
         Self { permits: Some(total), ..self }
+    }
+
+    /// The work under a term is a job without a grace period.
+    pub(crate) fn times(&self) -> JobTimes {
+        JobTimes { ttl: self.ttl, grace: Duration::ZERO, limit: self.hold_limit }
     }
 }

@@ -15,17 +15,25 @@ use tokio::task::JoinHandle;
 use self::short_waits::ShortWaits;
 use crate::client::Cleanup;
 use crate::pool::{Pool, TIMEOUT};
-use crate::protocol::{Acquisition, BALANCER_DELAY, Command, Event, HeldLock, JobTimes, Moment, Owners};
+use crate::protocol::{Acquisition, BALANCER_DELAY, Command, Event, HeldLock, Moment, Owners};
 use crate::runtime::Runtime;
-use crate::{Client, Error, Lock};
+use crate::{Client, Error, Lock, handover};
 
 pub(crate) const STOPPED: &str = "the client's task has panicked";
 pub(crate) const SILENCE: &str = "no proxy has answered in time";
+const AT_LIMIT: &str = "it has reached the time for which it may be held";
 
 type Outcome = Result<Granted, Error>;
 
-/// What the caller learns of a grant. The token stays with the task.
+/// How a task gets its lock.
+pub(crate) enum Origin {
+    Request { owner_prefix: Arc<str> },
+    Token(String),
+}
+
+/// What the caller learns of a grant.
 pub(crate) struct Granted {
+    pub(crate) token: String,
     pub(crate) owner: String,
     pub(crate) fence: Option<u64>,
     pub(crate) validity: watch::Receiver<Validity>,
@@ -33,18 +41,26 @@ pub(crate) struct Granted {
 
 pub(crate) enum Validity {
     Until(Moment),
+    /// The lock is valid for longer than it may be held.
+    UntilLimit(Moment),
     Ended(Error),
 }
 
 impl Validity {
+    fn new(end: Moment, limit: Moment) -> Self {
+        if end < limit { Self::Until(end) } else { Self::UntilLimit(limit) }
+    }
+
     /// Both sides call this under the channel's lock, so no renewal can revive a term that was seen to have expired.
     pub(crate) fn remaining(&self) -> Result<Duration, Error> {
-        match self {
-            Self::Until(end) => match end.remaining() {
-                Duration::ZERO => Err(Error::Lost("it was not renewed in time".to_owned())),
-                left => Ok(left),
-            },
-            Self::Ended(loss) => Err(loss.clone()),
+        let (end, reason) = match self {
+            Self::Until(end) => (end, "it was not renewed in time"),
+            Self::UntilLimit(end) => (end, AT_LIMIT),
+            Self::Ended(loss) => return Err(loss.clone()),
+        };
+        match end.remaining() {
+            Duration::ZERO => Err(Error::Lost(reason.to_owned())),
+            left => Ok(left),
         }
     }
 }
@@ -53,12 +69,15 @@ pub(crate) fn spawn(
     runtime: &Runtime,
     client: &Client,
     lock: Lock,
-    owner_prefix: Arc<str>,
+    origin: Origin,
 ) -> (Handle, oneshot::Receiver<Outcome>) {
     let (dismiss, signal) = oneshot::channel();
     let (report, outcome) = oneshot::channel();
     let task = Task { client: client.clone(), lock, dismissal: Dismissal { signal, cleanup: None } };
-    let task = runtime.handle.spawn(task.run(owner_prefix, report));
+    let task = match origin {
+        Origin::Request { owner_prefix } => runtime.handle.spawn(task.acquire(owner_prefix, report)),
+        Origin::Token(token) => runtime.handle.spawn(task.resume(token, report)),
+    };
     (Handle { client: client.clone(), dismiss: Some(dismiss), task }, outcome)
 }
 
@@ -77,6 +96,11 @@ impl Handle {
             // The release goes on in the background, or the lock expires.
             Ok(Err(_)) | Err(_) => Ok(()),
         }
+    }
+
+    /// Dismisses the task without a cleanup, so that it leaves the lock held.
+    pub(crate) fn detach(mut self) {
+        self.dismiss = None;
     }
 
     fn dismiss(&mut self) {
@@ -120,17 +144,15 @@ struct Task {
 }
 
 impl Task {
-    /// Fails if the release finds the lock broken.
-    async fn run(mut self, owner_prefix: Arc<str>, report: oneshot::Sender<Outcome>) -> Result<(), Error> {
+    async fn acquire(mut self, owner_prefix: Arc<str>, report: oneshot::Sender<Outcome>) -> Result<(), Error> {
         let deadline = Moment::now().after(self.lock.wait);
-        let times = JobTimes { ttl: self.lock.ttl, grace: Duration::ZERO, limit: None };
         let mut session = self.client.pool.session();
         session.redials_until = Some(deadline.after(BALANCER_DELAY));
         let mut strategy = ShortWaits::new(&self.client, &self.lock, deadline, &mut self.dismissal);
         let mut acquisition = Acquisition::new(&mut session, &self.lock, Owners::Unique(&owner_prefix));
 
         // A report fails only if the caller is gone, and has therefore dismissed the task.
-        let mut held = match acquisition.run(&mut strategy, times, deadline).await {
+        let held = match acquisition.run(&mut strategy, self.lock.times(), deadline).await {
             Ok(held) => held,
             Err(error) => {
                 let _ = report.send(Err(error));
@@ -138,19 +160,48 @@ impl Task {
                 return Ok(());
             }
         };
-        let (publisher, validity) = watch::channel(Validity::Until(held.holding.until()));
-        let _ = report.send(Ok(Granted { owner: acquisition.into_owner(), fence: held.fence(), validity }));
+        let owner = acquisition.into_owner();
+        self.hold(held, owner, report).await
+    }
+
+    async fn resume(self, token: String, report: oneshot::Sender<Outcome>) -> Result<(), Error> {
+        match handover::resume(&self.client.pool, &self.lock, &token).await {
+            // A caller that has given up still has the token, and may try again.
+            Ok(_) if self.dismissal.has_arrived() => {}
+            Ok(held) => {
+                let owner = handover::owner_in(held.token()).to_owned();
+                return self.hold(held, owner, report).await;
+            }
+            Err(error) => _ = report.send(Err(error)),
+        }
+        Ok(())
+    }
+
+    /// Reports the grant, and keeps the lock until the dismissal. Fails if the release finds the lock broken.
+    async fn hold(
+        mut self,
+        mut held: HeldLock<Arc<Pool>>,
+        owner: String,
+        report: oneshot::Sender<Outcome>,
+    ) -> Result<(), Error> {
+        let limit = self.lock.hold_limit.map_or(Moment::END, |limit| Moment::now().after(limit));
+        let (publisher, validity) = watch::channel(Validity::new(held.holding.until(), limit));
+        let _ = report.send(Ok(Granted { token: held.token().to_owned(), owner, fence: held.fence(), validity }));
 
         tokio::select! {
             biased;
             () = self.dismissal.arrived() => {}
-            loss = keep(&mut held, &publisher) => publisher.send_modify(|validity| *validity = Validity::Ended(loss)),
+            loss = keep(&mut held, limit, &publisher) => publisher.send_modify(|validity| *validity = Validity::Ended(loss)),
         }
         let until = held.holding.until();
         let (_, _, token) = held.into_parts();
 
         // After a loss, the remaining records still protect work that has yet to stop.
         self.dismissal.arrived().await;
+        let is_detached = self.dismissal.cleanup.is_none();
+        if is_detached {
+            return Ok(());
+        }
         if release(&self.client.pool, &self.lock, &token).await == Release::WasGone && !until.has_passed() {
             let keys = self.lock.keys.clone();
             let warn = move || tracing::warn!(?keys, "the lock was broken before its release: others may have held it");
@@ -162,14 +213,14 @@ impl Task {
 }
 
 /// Renews the lock, and publishes each new validity. Returns why that has ended.
-async fn keep(held: &mut HeldLock<Arc<Pool>>, publisher: &watch::Sender<Validity>) -> Error {
+async fn keep(held: &mut HeldLock<Arc<Pool>>, limit: Moment, publisher: &watch::Sender<Validity>) -> Error {
     let mut is_held = held.holding.start_job(Moment::now());
     while is_held {
         is_held = match held.next().await {
             Event::Renewed(end) => publisher.send_if_modified(|validity| {
                 let is_in_time = validity.remaining().is_ok();
                 if is_in_time {
-                    *validity = Validity::Until(end);
+                    *validity = Validity::new(end, limit);
                 }
                 is_in_time
             }),
@@ -178,7 +229,7 @@ async fn keep(held: &mut HeldLock<Arc<Pool>>, publisher: &watch::Sender<Validity
             Event::Gone | Event::Job(_) => false,
         };
     }
-    Error::Lost(held.error().to_owned())
+    Error::Lost(if limit.has_passed() { AT_LIMIT } else { held.error() }.to_owned())
 }
 
 #[derive(PartialEq, Eq)]

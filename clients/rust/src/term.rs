@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::Error;
 use crate::task::{self, Granted};
+use crate::{Error, handover};
 
 /// Timers stop while the machine is suspended, so [`Term::lost`] also reads the clock this often.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,6 +78,16 @@ impl Term {
     pub async fn release(self) -> Result<(), Error> {
         self.check()?;
         self.task.finish().await
+    }
+
+    /// Stops the renewals without a release, and returns the token for [`Client::resume`](crate::Client::resume) or
+    /// `redlock-proxy unlock`. The lock lasts for its remaining [validity](Self::validity).
+    ///
+    /// Fails like [`release`](Self::release) if the lock has ended.
+    pub fn detach(self) -> Result<String, Error> {
+        self.check()?;
+        self.task.detach();
+        Ok(handover::format(&self.granted.token, self.granted.fence))
     }
 
     fn remaining(&self) -> Result<Duration, Error> {

@@ -27,6 +27,7 @@ final class Driver {
       switch (words[0]) {
         case "take" -> jobs.compute(words[1], (name, previous) -> new Job(locks, words)).start();
         case "give" -> jobs.get(words[1]).done.complete(null);
+        case "detach" -> jobs.get(words[1]).detach();
         case "cancel" -> jobs.get(words[1]).interrupt();
         case "leader" -> System.out.println(words[1] + " " + leader(locks, words[2]));
         case "observe" -> new Thread(() -> observe(locks, words[1], words[2])).start();
@@ -69,6 +70,9 @@ final class Driver {
 
     private final RedlockClient locks;
     private final LockRequest request;
+    /** The token to resume, or null. */
+    private final String token;
+
     private final long patienceMs;
     private final boolean isWatching;
     private volatile Term held;
@@ -76,16 +80,31 @@ final class Driver {
     Job(RedlockClient locks, String[] words) {
       super(words[1]);
       this.locks = locks;
-      var exclusive = LockRequest.of(words[2]).ttl(Duration.ofMillis(Long.parseLong(words[3])));
+      var exclusive = LockRequest.of(words[2].split(",")).ttl(millis(words[3]));
+      if (words.length > 6 && !words[6].equals("0")) {
+        exclusive = exclusive.holdAtMost(millis(words[6]));
+      }
+      token = words.length > 7 ? words[7].replace('|', '\n') : null;
       request =
           switch (words[4]) {
             case "once" -> exclusive.waitAtMost(Duration.ZERO);
+            case "fenced" -> exclusive.fenced();
             case "shared" -> exclusive.shared();
             case "permits" -> exclusive.permits(2);
             default -> exclusive;
           };
       patienceMs = Long.parseLong(words[5]);
       isWatching = words[4].equals("watch");
+    }
+
+    private static Duration millis(String word) {
+      return Duration.ofMillis(Long.parseLong(word));
+    }
+
+    void detach() {
+      String text = held.detach().replace('\n', '|');
+      System.out.println(getName() + " detached " + held.owner() + " " + text);
+      done.complete(null);
     }
 
     long validityMs() {
@@ -96,7 +115,7 @@ final class Driver {
     public void run() {
       CompletableFuture.delayedExecutor(patienceMs, MILLISECONDS, Runnable::run)
           .execute(this::interrupt);
-      try (Term term = locks.acquire(request)) {
+      try (Term term = token == null ? locks.acquire(request) : locks.resume(request, token)) {
         held = term;
         System.out.println(getName() + " held");
         term.onLost(loss -> onLost());

@@ -55,6 +55,23 @@ impl Driver {
         self.say(&format!("take {job} {key} {} {mode} {}", ttl.as_millis(), patience.as_millis())).await;
     }
 
+    /// Starts a job that takes up a lock with `token`.
+    pub(crate) async fn resume(&mut self, job: &str, keys: &str, ttl: Duration, token: &str) {
+        let token = token.replace('\n', "|");
+        self.say(&format!("take {job} {keys} {} exclusive {} 0 {token}", ttl.as_millis(), TIMEOUT.as_millis())).await;
+    }
+
+    /// Detaches the job's lock, and waits until the job has left its block. Returns the lock's owner and its token.
+    pub(crate) async fn detach(&mut self, job: &str) -> Result<(String, String), String> {
+        self.say(&format!("detach {job}")).await;
+        let report = self.report(job).await?;
+        let ["detached", owner, token] = report.split(' ').collect::<Vec<_>>()[..] else {
+            return Err(format!("{job}: {report:?} has no token"));
+        };
+        self.expect(job, &["released"]).await?;
+        Ok((owner.to_owned(), token.replace('|', "\n")))
+    }
+
     pub(crate) async fn say(&mut self, line: &str) {
         self.input.write_all(format!("{line}\n").as_bytes()).await.expect("the driver runs");
     }

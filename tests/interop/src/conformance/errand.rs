@@ -1,6 +1,8 @@
 //! The scenarios for the packages alone: many locks, cancellations, releases, waits, and what errors say.
 
 mod connections;
+mod handover;
+mod hold_limit;
 mod interface;
 mod long_locks;
 
@@ -10,7 +12,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use support::{Authority, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, TIMEOUT, free_port};
+use support::{Authority, Direction, Fault, Fleet, Kind, Proxy, ProxyOptions, Relay, TIMEOUT, Value, free_port};
 use tokio::sync::Barrier;
 use tokio::time::sleep;
 
@@ -20,6 +22,8 @@ use crate::site::restart_behind;
 
 /// A lock that is left behind outlasts every wait of these scenarios.
 const LONG: Duration = Duration::from_secs(600);
+/// A lock is renewed several times within an errand, but outlasts a busy machine.
+const SHORT: Duration = Duration::from_secs(6);
 /// The packages ask for so long a `WAIT` at most.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// Requests that arrive at almost the same time are served in any order.
@@ -52,11 +56,16 @@ pub(crate) enum Errand {
     MissingPassword,
     MonthLong,
     CutRenewals,
+    Handover,
+    HandoverRenewals,
+    HandoverOutage,
+    HandoverToCommands,
+    HoldLimit,
     Causes,
     NearBurst,
 }
 
-pub(crate) const ERRANDS: [Errand; 22] = [
+pub(crate) const ERRANDS: [Errand; 27] = [
     Errand::ManyLocks,
     Errand::BusyKey,
     Errand::Cancellations,
@@ -77,6 +86,11 @@ pub(crate) const ERRANDS: [Errand; 22] = [
     Errand::MissingPassword,
     Errand::MonthLong,
     Errand::CutRenewals,
+    Errand::Handover,
+    Errand::HandoverRenewals,
+    Errand::HandoverOutage,
+    Errand::HandoverToCommands,
+    Errand::HoldLimit,
     Errand::Causes,
     Errand::NearBurst,
 ];
@@ -141,7 +155,9 @@ pub(crate) async fn run(stage: &Stage, command: &str, finished: &Barrier) -> Vec
         async { (scene.frozen_behind_balancer().await, scene.missing_password().await) },
         async { (scene.month_long().await, scene.cut_renewals().await) }
     );
-    outcomes.extend([hanging, spares, frozen, password, month, cut, scene.causes().await]);
+    outcomes.extend([hanging, spares, frozen, password, month, cut]);
+    outcomes.extend(Box::pin(scene.handovers_and_limit()).await);
+    outcomes.push(scene.causes().await);
 
     // Replies are fast only while no other errand takes the CPU.
     drop(scene);
@@ -166,6 +182,20 @@ async fn until(limit: Duration, what: &str, mut holds: impl AsyncFnMut() -> bool
     Ok(())
 }
 
+/// Waits in the lock's queue until it is granted, and returns the token.
+async fn take_as_rival(proxy: &Proxy, key: &str) -> Result<String, String> {
+    let mut token = String::new();
+    let is_granted = async || {
+        let reply = proxy.command(&["RLOCK", key, &LONG.as_millis().to_string(), "WAIT", "5000"]).await;
+        if let Value::Array(grant) = reply {
+            token = grant[0].text();
+        }
+        !token.is_empty()
+    };
+    until(TIMEOUT, "a rival gets the lock", is_granted).await?;
+    Ok(token)
+}
+
 /// Takes the lock with the name of the job, and releases it.
 async fn take_and_give(driver: &mut Driver, job: &str, mode: &str) -> Result<(), String> {
     driver.take(job, job, LONG, mode, LONG).await;
@@ -183,6 +213,10 @@ impl Scene<'_> {
         Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", relay.address()))])
     }
 
+    fn driver_of(&self, proxy: &Proxy) -> Driver {
+        Driver::start(self.stage, self.command, &[("PROXIES", &format!("redis://{}", proxy.address()))])
+    }
+
     /// Starts a further proxy, which reaches the primaries at `addresses`. A busy machine does not cost it its quorum.
     async fn patient_proxy(&self, addresses: Vec<String>) -> Proxy {
         let options = ProxyOptions::new(addresses).set("node_timeout_ms", 900);
@@ -195,6 +229,19 @@ impl Scene<'_> {
             !locks.is_error() && locks.items().is_empty()
         };
         until(TIMEOUT, "no lock is held", is_free).await
+    }
+
+    /// These errands mostly wait. Their proxy is patient, since the other packages' drivers start meanwhile.
+    async fn handovers_and_limit(&self) -> [Result<(), String>; 5] {
+        let proxy = &self.patient_proxy(self.primaries.addresses()).await;
+        let ((kinds, outage, commands), renewals, limit) = tokio::join!(
+            async {
+                (self.handover(proxy).await, self.handover_outage(proxy).await, self.handover_to_commands(proxy).await)
+            },
+            self.handover_renewals(),
+            self.hold_limit(proxy)
+        );
+        [kinds, renewals, outage, commands, limit]
     }
 
     /// Over TLS, 500 locks are taken at once, and outlive their ttl.

@@ -1,15 +1,12 @@
 //! What the packages' interfaces have in common: the news of a loss, one try, observers, and the forms of an address.
 
 use std::net::TcpListener;
-use std::time::Duration;
 
 use support::{Fault, Proxy, ProxyOptions, Relay, TIMEOUT, free_port};
 use tokio::time::sleep;
 
-use super::{ARRIVAL_GAP, LONG, Scene, take_and_give, until};
+use super::{ARRIVAL_GAP, LONG, SHORT, Scene, take_and_give, until};
 use crate::driver::Driver;
-
-const SHORT: Duration = Duration::from_secs(6);
 
 impl Scene<'_> {
     /// A holder that is cut off learns of its loss while another's callback blocks, and while releases get no reply.

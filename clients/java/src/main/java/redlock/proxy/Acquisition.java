@@ -28,6 +28,8 @@ import redlock.proxy.RequestException.Kind;
 final class Acquisition {
   /** Separates an owner's label from its random suffix. */
   static final char LABEL_END = '#';
+  /** A balancer may send new connections to a proxy for this long after that has failed. */
+  static final long BALANCER_DELAY_NANOS = SECONDS.toNanos(5);
 
   private static final long LONGEST_WAIT_NANOS = SECONDS.toNanos(10);
   /** A read lock cannot be taken back, so an interrupted reader's WAIT has to run out. */
@@ -36,8 +38,6 @@ final class Acquisition {
   private static final long LONGEST_DECISION_NANOS = SECONDS.toNanos(5);
   /** The last replies may take this long after the end of the wait. */
   private static final long OVERTIME_NANOS = MILLISECONDS.toNanos(1_800);
-  /** A balancer may send new connections to a proxy for this long after that has failed. */
-  private static final long BALANCER_DELAY_NANOS = SECONDS.toNanos(5);
 
   private static final SecureRandom RANDOM = new SecureRandom();
 

@@ -52,10 +52,15 @@ record Command(Verb verb, CommandArgs<String, String> arguments) {
     return command;
   }
 
-  /** Mutual exclusion depends on {@code withinNanos} not exceeding the remaining validity. */
-  static Command extend(LockRequest request, String token, long ttlNanos, long withinNanos) {
+  static Command extend(LockRequest request, String token, long ttlNanos) {
     Command command = on(request, Verb.REXTEND, Verb.RMEXTEND);
     command.arguments.addValue(token).add(NANOSECONDS.toMillis(ttlNanos));
+    return command;
+  }
+
+  /** Mutual exclusion depends on {@code withinNanos} not exceeding the remaining validity. */
+  static Command extend(LockRequest request, String token, long ttlNanos, long withinNanos) {
+    Command command = extend(request, token, ttlNanos);
     command.arguments.add("WITHIN").add(NANOSECONDS.toMillis(withinNanos));
     return command;
   }

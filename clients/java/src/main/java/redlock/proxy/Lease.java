@@ -13,7 +13,7 @@ import java.util.function.Supplier;
 import redlock.proxy.Proxy.Lane;
 
 /**
- * Keeps a granted lock until it is released, is lost, or reaches its limit.
+ * Keeps a granted lock until it is released or detached, is lost, or reaches its limit.
  *
  * <p>It has one timer and no thread. A renewal is hedged instead of timed out: until it succeeds,
  * one proxy after another gets a request, and the earlier ones stay in flight.
@@ -34,6 +34,7 @@ final class Lease {
 
   private enum End {
     RELEASED("was released"),
+    DETACHED("was detached"),
     EXPIRED("was not renewed in time"),
     BROKEN("was broken: others may have held it"),
     LIMIT("has reached the time for which it may be held");
@@ -168,6 +169,15 @@ final class Lease {
       maxTtlNanos = Time.FOREVER;
     }
     return limitTo(nanos);
+  }
+
+  /** Stops renewing without a release. Returns the token, unless the lease has ended before. */
+  Optional<String> detach() {
+    if (remainingNanos() == 0 || !finish(End.DETACHED)) {
+      return Optional.empty();
+    }
+    proxies.resources.release();
+    return Optional.of(token);
   }
 
   /** Stops renewing, and releases the lock. */
@@ -334,7 +344,7 @@ final class Lease {
       end = reason;
       timer.cancel();
       last = round;
-      isLoss = reason != End.RELEASED && !isLeft;
+      isLoss = reason != End.RELEASED && reason != End.DETACHED && !isLeft;
     }
 
     last.done.complete(null);

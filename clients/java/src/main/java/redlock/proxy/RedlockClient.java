@@ -86,6 +86,19 @@ public final class RedlockClient implements AutoCloseable {
   }
 
   /**
+   * Like {@link #acquire}, but takes up a lock with a token from {@link Term#detach} or {@code
+   * redlock-proxy lock}. Only the keys, the ttl and the limit on the hold apply: the token decides
+   * the mode. A failure or an interrupt releases nothing.
+   *
+   * @throws LockLostException unless the token holds all keys
+   * @throws RedlockException if the proxy rejects the request, or an outage lasts for 5 s
+   * @throws IllegalStateException if the client is closed
+   */
+  public Term resume(LockRequest request, String token) throws InterruptedException {
+    return begin(() -> Handover.parse(token).resume(proxies, cleanup, request));
+  }
+
+  /**
    * Waits to become the leader. The term has a fencing token, and closing it resigns. Followers see
    * {@code value}, of up to 183 bytes. In all else, this is {@link #acquire}.
    */
@@ -161,11 +174,19 @@ public final class RedlockClient implements AutoCloseable {
   }
 
   private Term acquireAs(LockRequest request, String label) throws InterruptedException {
+    return begin(() -> new Acquisition(proxies, cleanup, request, label).run());
+  }
+
+  private interface Attempts {
+    Term run() throws InterruptedException;
+  }
+
+  private Term begin(Attempts attempts) throws InterruptedException {
     // A concurrent close must wait for the cleanup that it causes.
     var returned = new CompletableFuture<Void>();
     cleanup.track(() -> returned);
     try {
-      return new Acquisition(proxies, cleanup, request, label).run();
+      return attempts.run();
     } finally {
       returned.complete(null);
     }

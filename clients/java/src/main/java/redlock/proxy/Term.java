@@ -2,6 +2,7 @@ package redlock.proxy;
 
 import java.time.Duration;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -106,6 +107,26 @@ public final class Term implements AutoCloseable {
       String causes = "it exceeds max_long_ttl_ms, the set is too young, or no proxy answers";
       throw new RedlockException("cannot extend the lock for " + time + ": " + causes);
     }
+  }
+
+  /**
+   * Stops the renewals without a release, and returns the token for {@link RedlockClient#resume} or
+   * {@code redlock-proxy unlock}. The lock lasts for its remaining {@linkplain #validity validity}.
+   * The term ends without a call of {@link #onLost}'s callbacks, and closing it does nothing.
+   *
+   * @throws LockLostException if the term has ended
+   */
+  public String detach() {
+    if (isClosed.getAndSet(true)) {
+      throw new LockLostException("the term has been closed or detached");
+    }
+
+    Optional<String> token = lease.detach();
+    if (token.isEmpty()) {
+      lease.release();
+      throw lease.loss();
+    }
+    return new Handover(token.get(), fence).text();
   }
 
   /**
