@@ -50,7 +50,7 @@ use self::keeping::repair::Confirm;
 pub use self::release::{Released, ReleasedSeveral};
 use self::reporting::Reporting;
 pub use self::reporting::grants::{KnownGrant, grant_id};
-pub use self::reporting::history::LOG_TARGET as HISTORY_TARGET;
+pub use self::reporting::history::{LOG_TARGET as HISTORY_TARGET, hold_id};
 pub use self::reporting::lock_stats::{HeldNow, LockStats, PatternStats};
 pub use self::reporting::no_quorum::NoQuorum;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};

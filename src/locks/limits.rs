@@ -271,6 +271,10 @@ pub const SCANNED_KEYS: usize = 1_000;
 pub const QUEUES_SCANNED: usize = 10_000;
 /// Maximum number of patterns in `metrics.lock_patterns`. Each adds about 55 time series.
 pub const LOCK_PATTERNS: usize = 32;
+/// Ends the name of the lock that makes `run` skip a job which has run already.
+pub const DONE_SUFFIX: &str = "#done";
+/// Ends the name of the lock that records a job's periods and its last success.
+pub const LAST_SUFFIX: &str = "#last";
 /// Maximum number of grants whose age and client a proxy remembers.
 pub const REMEMBERED_GRANTS: usize = 256_000;
 /// From this size on, that table takes only grants with an `OWNER`.

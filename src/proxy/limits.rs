@@ -179,7 +179,11 @@ pub const COUNTED_LOCKS: usize = 20_000;
 /// Maximum number of names that one refresh of the status page inspects.
 pub const SHOWN_INSPECTIONS: usize = 1_000;
 /// Maximum duration of the search for one refresh of the status page.
-pub const SHOWN_SEARCH_TIME: Duration = Duration::from_secs(3);
+pub const SHOWN_SEARCH_TIME: Duration = Duration::from_secs(20);
+/// The same, if the filter is the whole name of a held lock.
+pub const NAMED_SEARCH_TIME: Duration = Duration::from_secs(2);
+/// A listing has more holders of one lock than this only if no other lock is left out for them.
+pub const FIRST_HOLDERS: usize = 10;
 /// How many of a lock's waiters are listed by name.
 pub const NAMED_WAITERS: usize = 3;
 /// The size from which a message to the other proxies is continued in another.

@@ -9,8 +9,8 @@ mod rights;
 use bytes::Bytes;
 use redlock_resp::{Head, Request, Version};
 
-pub(crate) use self::rights::{DONE_SUFFIX, LAST_SUFFIX, TURN_SUFFIX, main_lock};
 pub use self::rights::{Denied, Patterns, Rights};
+pub(crate) use self::rights::{TURN_SUFFIX, main_lock};
 use crate::command::table::{
     Action, LocalCommand, LockVerb, {self},
 };

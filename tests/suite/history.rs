@@ -205,7 +205,8 @@ async fn the_query_reads_logs_as_people_save_them() {
             assert!(output.contains("1970-01-01 01:00:00.000  1970-01-01 01:01:00.000  -    ann"), "{output}");
         }
     }
-    assert_eq!(query(&[&line], &["--at", "03:12", "job"]).await.stdout, b"The logs show no hold at that time.\n");
+    let none = String::from_utf8(query(&[&line], &["--at", "03:12", "job"]).await.stdout).expect("text");
+    assert!(none.contains("03:12:59.999. Their holds reach from 1970-01-01 01:00:00.000 to"), "{none}");
 
     // None of these shows that the lock was free.
     let utf_16: Vec<u8> = line.encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -44,7 +44,7 @@ mod tests {
     use crate::entropy::{Entropy, SystemEntropy};
     use crate::lock::{Owner, Permits};
 
-    const ISSUED: Duration = Duration::from_secs(1_800_000_000);
+    const ISSUED: Duration = Duration::from_secs(1_800_000_001);
     const AGE: Duration = Duration::from_secs(100_001);
 
     #[test]
@@ -54,8 +54,8 @@ mod tests {
             let bytes = SystemEntropy.token_bytes_for(keys, is_session, semaphore, Some(ISSUED));
             for token in [Token::sign(None, bytes), Token::sign(Some(&owner), bytes), Token::sign_shared(None, bytes)] {
                 assert_eq!(age(token.as_bytes(), ISSUED + AGE), Some(AGE));
-                assert_eq!(age(token.as_bytes(), ISSUED - SKEW), Some(Duration::ZERO));
-                assert_eq!(age(token.as_bytes(), ISSUED - 2 * SKEW), None);
+                assert_eq!(age(token.as_bytes(), ISSUED.saturating_sub(SKEW)), Some(Duration::ZERO));
+                assert_eq!(age(token.as_bytes(), ISSUED.saturating_sub(2 * SKEW)), None);
             }
         }
     }

@@ -31,7 +31,8 @@ impl fmt::Display for Refusal {
         match self {
             Self::NoPasswords => f.write_str(
                 "the status page needs a password here, and the proxy has none; set auth.password or users. To show \
-                 the page to every machine, set auth.allow_anonymous",
+                 the page to every machine, set auth.allow_anonymous. If the upstream is down, the proxy may not know \
+                 yet that no password is needed",
             ),
             Self::NoCredentials => write!(f, "the status page needs a password. {LOGIN}"),
             Self::WrongCredentials => write!(f, "the user or the password is wrong. {LOGIN}"),

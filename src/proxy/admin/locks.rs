@@ -2,14 +2,16 @@
 //!
 //! It is apart from `/state` because it queries the primaries, and the rest of the page must not wait for them.
 //!
-//! Each request lists up to 200 holders, and searches for up to 3 s. It reads the locks with waiters first. To find any
+//! Each request lists up to 200 holders, and searches for up to 20 s. It reads the locks with waiters first. To find any
 //! other lock among many, type its whole name into the filter.
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
-use redlock_core::lock::{LockMode, fingerprint};
+use redlock_core::lock::{LockMode, Resource};
+use redlock_locks::coordinator::hold_id;
 use serde_json::{Value, json};
 
 use super::state::millis;
@@ -24,12 +26,12 @@ pub(super) async fn locks(service: &Arc<Service>, query: Option<&str>, visible: 
 
     let filter: Vec<u8> = percent_decode_str(query.unwrap_or_default()).collect();
     match overview(&name_of_shown(&filter), visible, service).await {
-        Ok(Overview { locks: mut holders, is_partial, total }) => {
+        Ok(Overview { locks: mut holders, is_partial, total, holders: counts }) => {
             holders.sort_unstable_by(|one, other| (&one.resource, &one.token).cmp(&(&other.resource, &other.token)));
             let mut locks: Vec<_> = holders.chunk_by(|one, other| one.resource == other.resource).collect();
             locks.sort_by_key(|holders| Reverse(holders[0].details.as_ref().map(|it| it.all_waiters)));
             json!({
-                "locks": locks.into_iter().map(lock).collect::<Value>(),
+                "locks": locks.into_iter().map(|holders| lock(holders, &counts)).collect::<Value>(),
                 "is_partial": is_partial,
                 "total": total.names,
                 "is_total_final": total.is_final,
@@ -41,7 +43,7 @@ pub(super) async fn locks(service: &Arc<Service>, query: Option<&str>, visible: 
 }
 
 /// Describes a lock, given its holders, of which there is at least one.
-fn lock(holders: &[HeldLock]) -> Value {
+fn lock(holders: &[HeldLock], counts: &HashMap<Resource, usize>) -> Value {
     let HeldLock { resource, mode, details, .. } = &holders[0];
     let name = |name: &String| shown_name(name.as_bytes());
     json!({
@@ -52,6 +54,7 @@ fn lock(holders: &[HeldLock]) -> Value {
             LockMode::Shared => Some("shared"),
             LockMode::Permit => Some("permit"),
         },
+        "all_holders": counts.get(resource),
         "holders": holders.iter().map(holder).collect::<Value>(),
         "waiters": details.as_ref().map(|it| it.all_waiters),
         "first_waiters": details.as_ref().map(|it| it.first_waiters.iter().map(name).collect::<Value>()),
@@ -64,7 +67,7 @@ fn holder(holder: &HeldLock) -> Value {
     json!({
         "owner": owner.map(shown_name),
         "reason": reason,
-        "fingerprint": fingerprint(&holder.token),
+        "fingerprint": hold_id(&holder.token),
         "client": details.and_then(|it| it.client.as_ref()),
         "age_ms": details.and_then(|it| it.age).map(millis),
         "left_ms": holder.remaining.map(millis),

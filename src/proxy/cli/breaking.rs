@@ -15,7 +15,7 @@ use super::locks::{HolderLabel, as_table, fields_of, is_partial, list_locks};
 use super::proxy::{Fields, Proxy, confirm, duration, name, not_a_proxy, printable, with_proxies};
 use super::{Exit, log, print};
 use crate::command::shown_name;
-use crate::limits::LISTED_LOCKS;
+use crate::limits::{HOLDER_DIGITS, LISTED_LOCKS};
 
 /// Timeout for inspecting or breaking one lock.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,8 +34,8 @@ pub struct BreakArgs {
     /// and `lock` append may be left out
     #[arg(long, value_name = "PATTERN", conflicts_with = "key")]
     pub owner: Option<OsString>,
-    /// Break only this holder of a shared lock or a semaphore, by the ID that `break` shows; may be repeated
-    #[arg(long = "holder", value_name = "ID", conflicts_with = "owner")]
+    /// Break only this holder of the lock, by the ID that `break` shows; may be repeated
+    #[arg(long = "holder", value_name = "ID", value_parser = holder_id, conflicts_with = "owner")]
     pub holders: Vec<String>,
     /// The proxies to connect to.
     #[command(flatten)]
@@ -43,6 +43,12 @@ pub struct BreakArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
+}
+
+fn holder_id(text: &str) -> Result<String, String> {
+    let is_id = text.len() == HOLDER_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let advice = || format!("an ID has {HOLDER_DIGITS} hex digits; `break` without --holder shows them");
+    is_id.then(|| text.to_ascii_lowercase()).ok_or_else(advice)
 }
 
 /// Shows what is to be broken, asks for confirmation, and breaks it.
@@ -116,8 +122,10 @@ async fn break_holders(proxies: &mut Proxies, key: &[u8], listed: &[Fields<'_>],
     let broken = break_each(&mut proxy, chosen.iter().map(|holder| (key, holder.clone()))).await?;
     let found = proxy.ask(&[b"RINSPECT", key], INSPECT_TIMEOUT).await?;
     let found = Fields::of(&found)?;
+    let has_broken_all = args.holders.is_empty() && !is_partial(listed);
     print(&match found.number("holders").unwrap_or(0) {
         0 => format!("The lock is now {}.\n", found.text("state")),
+        _ if has_broken_all => "The lock has been taken again since.\n".to_owned(),
         1 => "The lock now has 1 holder.\n".to_owned(),
         holders => format!("The lock now has {holders} holders.\n"),
     });

@@ -1,15 +1,16 @@
 //! `redlock-proxy history`: shows who held a lock, from the logs of all proxies.
 
 mod holds;
+mod span;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use jiff::civil::{DateTime, Time};
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ZonedDateTime};
 use memchr::memmem;
 use serde_json::Value;
 
@@ -34,9 +35,10 @@ pub struct HistoryArgs {
     /// The logs of all proxies, or - for standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Show only the holds at this time: 03:12 for today, '2027-01-09 03:12:30', 2027-01-09T02:12:30Z, or Unix milliseconds
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    at: Option<Timestamp>,
+    /// Show only the holds at this time: the last 03:12, '2027-01-09 03:12:30', 2027-01-09T02:12:30Z, or a Unix
+    /// time. It stands for its whole minute or second
+    #[arg(long, value_name = "TIME", value_parser = span::parse)]
+    at: Option<RangeInclusive<i64>>,
     /// Print one JSON object for each hold
     #[arg(long)]
     json: bool,
@@ -53,17 +55,20 @@ pub(super) fn run(args: &HistoryArgs) -> Exit {
     };
 
     let mut found = holds(lines);
+    let first_ms = found.iter().map(Hold::began_ms).min().unwrap_or_default();
+    let last_ms = found.iter().map(Hold::until_ms).max().unwrap_or_default();
     let mut presumed_ended = Vec::new();
-    if let Some(at) = args.at {
-        (found, presumed_ended) = holds_at(found, at.as_millisecond());
+    if let Some(at) = &args.at {
+        (found, presumed_ended) = holds_at(found, at);
     }
 
     if args.json {
         for hold in &found {
             print(&format!("{}\n", hold.to_json(&presumed_ended)));
         }
-    } else if found.is_empty() {
-        print("The logs show no hold at that time.\n");
+    } else if let Some(at) = args.at.as_ref().filter(|_| found.is_empty()) {
+        let [from, to, first, last] = [*at.start(), *at.end(), first_ms, last_ms].map(shown);
+        print(&format!("The logs show no hold from {from} to {to}. Their holds reach from {first} to {last}.\n"));
     } else {
         print(&table(["FROM", "UNTIL", "END", "OWNER", "CLIENT", "HOLD"], &found.iter().map(row).collect::<Vec<_>>()));
     }
@@ -137,17 +142,4 @@ fn row(hold: &Hold) -> [String; 6] {
 fn shown(unix_ms: i64) -> String {
     let local = |time: Timestamp| TimeZone::system().to_datetime(time).strftime("%F %T%.3f").to_string();
     Timestamp::from_millisecond(unix_ms).map_or_else(|_| unix_ms.to_string(), local)
-}
-
-fn time(text: &str) -> Result<Timestamp, String> {
-    let local = |time: DateTime| TimeZone::system().to_timestamp(time);
-    let parsed = match text.parse::<i64>() {
-        Ok(unix_ms) => Timestamp::from_millisecond(unix_ms),
-        // A date alone would stand for its first millisecond.
-        Err(_) if !text.contains(':') => return Err("add the time of day, as in '2027-01-09 03:12'".to_owned()),
-        Err(_) => (text.parse::<Timestamp>())
-            .or_else(|_| local(text.parse()?))
-            .or_else(|_| local(ZonedDateTime::now().date().to_datetime(text.parse::<Time>()?))),
-    };
-    parsed.map_err(|_| "write 03:12, '2027-01-09 03:12:30' or 2027-01-09T02:12:30Z".to_owned())
 }

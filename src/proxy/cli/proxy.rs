@@ -99,6 +99,8 @@ pub(super) struct Status {
     pub(super) run_id: Option<String>,
     /// False only if the proxy says that too few primaries vote.
     pub(super) has_quorum: bool,
+    /// Whether the set may lack long locks that are held.
+    pub(super) is_young: bool,
 }
 
 impl Status {
@@ -112,6 +114,7 @@ impl Status {
         Self {
             run_id: field("run_id").map(str::to_owned),
             has_quorum: votes.is_none_or(|(voting, quorum)| voting >= quorum),
+            is_young: number("young_seconds") > Some(0),
         }
     }
 }

@@ -4,7 +4,8 @@
 //! with `SESSION NOTIFY`.
 
 use bytes::Bytes;
-use redlock_core::lock::{Resource, fingerprint};
+use redlock_core::lock::Resource;
+use redlock_locks::coordinator::hold_id;
 use redlock_resp::Reply;
 
 use super::table::{Action, Argument, ArgumentKind, Entry, Keys, LockVerb};
@@ -40,7 +41,7 @@ impl Rbreak {
 
     /// Returns whether the digest of the lock token `token` equals the `holder` argument of this `RBREAK`.
     pub fn is_holder(&self, token: &[u8]) -> bool {
-        fingerprint(token) == self.holder
+        hold_id(token) == self.holder
     }
 
     /// Returns the `RBREAK` reply for success: the holder that the client named held the lock, which is now released.

@@ -6,7 +6,7 @@
 //!   majority answered).
 //! - `ttl`: the remaining time for which a majority holds the lock; null unless held.
 //! - `owner`: the name given with `OWNER`, without a [reason], or null.
-//! - `holder`: an ID of the grant, for `RBREAK`: the first 12 hex digits of the token's SHA-256.
+//! - `holder`: an ID of the grant, for `RBREAK`: for a token, the first 12 hex digits of its SHA-256.
 //! - `session`: the holder's address and client name, for a session lock of this proxy.
 //! - `waiters`: the number of clients waiting at this proxy.
 //! - `primaries`: each primary's `address`, `ttl` and `state` (`free`, `held`, `unknown` or `quarantined`).
@@ -21,7 +21,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use redlock_core::lock::{InspectTally, InspectVote, LockMode, LockState, NodeId, Resource, Token, fingerprint};
+use redlock_core::lock::{InspectTally, InspectVote, LockMode, LockState, NodeId, Resource, Token};
+use redlock_locks::coordinator::hold_id;
 use redlock_resp::Reply;
 
 use super::table::{Action, Argument, Entry, Keys, LockVerb};
@@ -97,7 +98,7 @@ impl Rinspect {
             ),
             (word("ttl"), remaining.flatten().map_or(Reply::Null, millis)),
             (word("owner"), owner.map_or(Reply::Null, bytes)),
-            (word("holder"), token.map_or(Reply::Null, |token| text(fingerprint(token)))),
+            (word("holder"), token.map_or(Reply::Null, |token| text(hold_id(token)))),
             (word("session"), session.map_or(Reply::Null, text)),
             (word("waiters"), number(waiters)),
             (word("primaries"), Reply::Array(primaries.map(primary).collect())),

@@ -12,7 +12,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use redlock_core::lock::{LockMode, Resource, fingerprint};
+use redlock_core::lock::{LockMode, Resource};
+use redlock_locks::coordinator::hold_id;
 use redlock_resp::Reply;
 
 use super::rinspect::{bytes, incomplete, millis, mode_word, number, owner_and_reason, text, word};
@@ -131,7 +132,7 @@ impl HeldLock {
             (word("key"), bytes(self.resource.as_bytes())),
             (word("ttl"), self.remaining.map_or(Reply::Null, millis)),
             (word("owner"), owner.map_or(Reply::Null, bytes)),
-            (word("holder"), text(fingerprint(&self.token))),
+            (word("holder"), text(hold_id(&self.token))),
             (word("mode"), mode_word(self.mode)),
             (word("session"), self.session.map_or(Reply::Null, text)),
             (word("waiters"), number(self.waiters)),

@@ -7,13 +7,10 @@ use redlock_adopt::{LockCode, shown};
 use redlock_core::lock::Resource;
 
 use crate::command::{CommandError, LockCommand, MembersChange, glob};
+use crate::limits::{DONE_SUFFIX, LAST_SUFFIX};
 
 /// Follows a lock's name in that of the lock with which the jobs inside its `run` take turns.
 pub(crate) const TURN_SUFFIX: &str = "#nested";
-/// Ends the name of the lock that makes `run` skip a job which has run already.
-pub(crate) const DONE_SUFFIX: &str = "#done";
-/// Ends the name of the lock that records a job's periods and its last success.
-pub(crate) const LAST_SUFFIX: &str = "#last";
 /// Ends the name of the second lock that the Java package takes for a `ShedLock` task.
 const RUNNING_SUFFIX: &str = "#running";
 

@@ -314,10 +314,10 @@ async fn extend(
 ) -> Settled<LockReply> {
     let (resource, token) = record_of(resource, token);
     let retry = retry(within, wait, &coordinator, &client);
-    let (extender, name, secret) = (Arc::clone(&coordinator), resource.clone(), token.clone());
+    let (shared, name, secret) = (Arc::clone(&coordinator), resource.clone(), token.clone());
     let extended = match lock_session.clone().zip(session) {
-        None => extender.extend_on(lock_session, name, secret, ttl, retry).await,
-        Some(target) => match Box::pin(extender.resume(name, secret, ttl, retry, target)).await {
+        None => shared.extend_on(lock_session, name, secret, ttl, retry).await,
+        Some(target) => match Box::pin(shared.resume(name, secret, ttl, retry, target)).await {
             Ok(extended) => extended,
             Err(error) => return unreserved(error),
         },

@@ -211,6 +211,23 @@ async fn a_changed_password_stops_the_polling() {
 }
 
 #[tokio::test]
+async fn a_passing_refusal_does_not_stop_the_polling() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let mut upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let address = format!("127.0.0.1:{}", support::free_port());
+    let mut proxy =
+        start(patient(fleet.addresses()).set("upstream", upstream.address()).set("admin.listen", &address)).await;
+    let mut page = Browser::open(&address).await;
+    page.shows("verdict", &["Locks can be taken"]).await;
+
+    upstream.kill();
+    proxy.restart().await;
+    page.shows("status", &["The proxy refuses this page", "the upstream is down"]).await;
+    upstream.restart().await;
+    page.shows("verdict", &["Locks can be taken"]).await;
+}
+
+#[tokio::test]
 async fn a_partial_list_says_of_how_many() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let (proxy, address) = start_with_admin(&fleet).await;

@@ -1,6 +1,6 @@
-//! `redlock-proxy break` on a lock with several holders.
+//! `redlock-proxy break` names the holders of a lock, and breaks the chosen ones.
 
-use support::{Fleet, Kind, Value, eventually};
+use support::{Fleet, Kind, Server, ServerOptions, Value, eventually};
 
 use super::completeness::take_all;
 use super::{field, run};
@@ -49,4 +49,19 @@ async fn break_counts_the_waiters_of_other_proxies() {
 
     let shows_waiter = async || run(&["break", "job", "--via", &here.address()]).await.1.contains("waiting   1\n");
     eventually(shows_waiter, "the other proxy's notice").await;
+}
+
+#[tokio::test]
+async fn an_adopted_lock_keeps_its_id_when_it_is_renewed() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
+    let proxy = start(patient(fleet.addresses()).set("upstream", upstream.address()).set("adopt", "job")).await;
+    let mut client = proxy.connect().await;
+    assert_eq!(client.call(&["SET", "job", "value", "NX", "PX", "50000"]).await, Value::ok());
+    let holder = field(&client.call(&["RINSPECT", "job"]).await, "holder").text();
+
+    assert_eq!(client.call(&["PEXPIRE", "job", "60000"]).await, Value::Integer(1));
+    assert_eq!(run(&["break", "job", "--yes", "--holder", "me", "--via", &proxy.address()]).await.0, Some(64));
+    assert_eq!(run(&["break", "job", "--yes", "--holder", &holder, "--via", &proxy.address()]).await.0, Some(0));
+    assert!(client.call(&["GET", "job"]).await.is_null());
 }

@@ -1,12 +1,13 @@
 //! `RLOCKS`, `locks` and the status page show exactly the locks that were taken, or say that they are partial.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 use support::{ByteClient, Fleet, Kind, Proxy, Random, Server, ServerOptions, Value, eventually};
 
 use super::{field, run};
-use crate::common::{admin_address, get, patient, start};
+use crate::common::{admin_address, get, granted, patient, start};
 
 const TTL: &str = "600000";
 const PAGE_LIMIT: usize = 200;
@@ -69,6 +70,20 @@ async fn page(proxy: &Proxy, filter: &str) -> Json {
     serde_json::from_str(&get(&admin_address(proxy).await, &format!("/locks?{filter}")).await.body).expect("JSON")
 }
 
+/// Returns the page of a search that has not run out of time, as one may on a busy machine. That must say so too.
+async fn page_in_time(proxy: &Proxy, filter: &str) -> Json {
+    let last = RefCell::new(Json::Null);
+    let is_in_time = async || {
+        let page = page(proxy, filter).await;
+        let is_final = page["is_total_final"] == true;
+        assert!(is_final || page["is_partial"] == true, "{page}");
+        last.replace(page);
+        is_final
+    };
+    eventually(is_in_time, "a whole search").await;
+    last.take()
+}
+
 /// Sends the `requests`, each of which must take a lock, and returns a sorted name for each holder.
 pub(super) async fn take_all(client: &mut ByteClient, requests: &[String]) -> Vec<String> {
     let mut names = Vec::new();
@@ -122,10 +137,7 @@ async fn every_kind_of_lock_on_both_sides_of_each_count() {
         Shown::by_rlocks(&proxy, &["MATCH", &pattern, "COUNT", "1"]).await.assert_shows(&taken, 1, &group);
         Shown::by_locks(&proxy, &pattern).await.assert_shows(&taken, DEFAULT_COUNT, &group);
 
-        // On a busy machine, the page's search may run out of time. It then says so too.
-        let is_searched = async || page(&proxy, &group).await["is_total_final"] == true;
-        eventually(is_searched, "a whole search").await;
-        let page = page(&proxy, &group).await;
+        let page = page_in_time(&proxy, &group).await;
         Shown::by_page(&page).assert_shows(&taken, PAGE_LIMIT, &group);
         assert_eq!(page["total"], taken.iter().collect::<BTreeSet<_>>().len(), "{group}");
     }
@@ -144,7 +156,7 @@ async fn readers_and_permits_on_both_sides_of_a_primarys_reply() {
 
         Shown::by_rlocks(&proxy, &["MATCH", &name]).await.assert_shows(&taken, DEFAULT_COUNT, &name);
         Shown::by_rlocks(&proxy, &["MATCH", &name, "COUNT", "256"]).await.assert_shows(&taken, 256, &name);
-        Shown::by_page(&page(&proxy, &name).await).assert_shows(&taken, PAGE_LIMIT, &name);
+        Shown::by_page(&page_in_time(&proxy, &name).await).assert_shows(&taken, PAGE_LIMIT, &name);
 
         // The first reader expires first, so it is on the last page.
         let first = proxy.command(&["RLOCKS", "OWNER", &format!("{name}-0")]).await;
@@ -204,16 +216,30 @@ async fn a_cut_list_begins_with_the_awaited_locks_and_all_their_permits() {
     let proxy = start_proxy(&fleet, &[]).await;
     let mut requests: Vec<_> = (0..1_500).map(|it| format!("RLOCK pool:{it} {TTL}")).collect();
     requests.extend(vec![format!("RLOCK pool {TTL} PERMITS 3"); 3]);
-    requests.extend(vec![format!("RLOCK zoo {TTL} SHARED"); 2]);
+    requests.extend(vec![format!("RLOCK zoo {TTL} SHARED"); 210]);
     take_all(&mut proxy.connect().await, &requests).await;
 
-    let named = Shown::by_page(&page(&proxy, "pool").await);
+    let named = Shown::by_page(&page_in_time(&proxy, "pool").await);
     assert_eq!(named.names.iter().filter(|name| *name == "pool").count(), 3);
 
     let mut waiter = proxy.connect().await;
     waiter.send(&["RLOCK", "zoo", TTL, "WAIT", "60000", "OWNER", "writer"]).await;
     eventually(async || page(&proxy, "").await["locks"][0]["key"] == "zoo", "the waiter").await;
+    let locks = &page(&proxy, "").await["locks"];
+    assert_eq!((list(&locks[0]["holders"]).count(), &locks[0]["all_holders"]), (10, &210.into()));
+    assert!(list(locks).count() > 100);
+
     let (_, table, _) = run(&["locks", "--count", "10", "--via", &proxy.address()]).await;
     let has_waiter: Vec<_> = table.lines().skip(1).take(2).map(|it| (&it[..3], it.contains("writer"))).collect();
     assert_eq!(has_waiter, [("zoo", true), ("zoo", false)], "{table}");
+}
+
+#[tokio::test]
+async fn the_empty_name_is_listed() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start_proxy(&fleet, &[]).await;
+    granted(&proxy.command(&["RLOCK", "", TTL]).await);
+
+    assert_eq!(Shown::by_rlocks(&proxy, &[]).await.names, [""]);
+    assert_eq!(Shown::by_page(&page(&proxy, "").await).names, [r#""""#]);
 }

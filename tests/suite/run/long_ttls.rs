@@ -121,6 +121,7 @@ async fn a_young_set_starts_no_job_that_may_have_run() {
         let ended = ended(run(&address, &[option, "1d", "--ttl", "6s", "job", "echo", "ran"])).await;
         fails(&ended, 69, &format!("the job is not started, since it may have run already: {YOUNG}"));
     }
+    fails(&ran(&address, &["inspect", "job"]).await, 69, "primaries begin --now");
     // A quarantine outlasts a short period.
     assert_eq!(
         quietly(&ended(run(&address, &["--once-per", "6s", "--ttl", "6s", "brief", "echo", "ran"])).await),
@@ -129,5 +130,6 @@ async fn a_young_set_starts_no_job_that_may_have_run() {
 
     quietly(&ran(&address, &["primaries", "begin", "--now", "--yes"]).await);
     eventually(async || proxy.counter("young_seconds").await == 0, "an old set").await;
+    assert_eq!(quietly(&ran(&address, &["inspect", "job"]).await), "free");
     assert_eq!(quietly(&ended(run(&address, &["--once-per", "1d", "job", "echo", "ran"])).await), "ran");
 }

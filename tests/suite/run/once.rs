@@ -86,7 +86,7 @@ async fn one_waiter_takes_over_from_a_job_that_fails() {
 
 /// Stores that a period of the job began this long ago.
 async fn began_ago(proxy: &Proxy, key: &str, ago: Duration) {
-    let owner = format!("period={:.3}", jiff::Timestamp::now() - ago);
+    let owner = format!("period={:.3},phase=kept", jiff::Timestamp::now() - ago);
     proxy.command(&["RLOCK", &format!("{key}#last"), "3600000", "OWNER", &owner]).await.items();
 }
 
@@ -154,6 +154,21 @@ async fn a_hold_counts_against_the_permits() {
     let (proxy, key) = (&rig().await.proxy, unique_key("held"));
     for status in [0, 0, 75] {
         assert_eq!(job(proxy, &["--permits", "2", "--hold", "1h"], &key, "true").await.status, Some(status));
+    }
+}
+
+#[tokio::test]
+async fn a_running_job_counts_against_the_permits_of_a_hold() {
+    const OPTIONS: [&str; 8] = ["--permits", "2", "--hold", "1h", "--hold-on-failure", "0", "--owner", "cron"];
+    let (proxy, key) = (&rig().await.proxy, unique_key("held"));
+    let running = begun(proxy, &OPTIONS, &key, 3).await;
+    for status in [0, 75] {
+        assert_eq!(job(proxy, &OPTIONS, &key, "true").await.status, Some(status));
+    }
+
+    assert_eq!(output(running).await.status, Some(3));
+    for status in [0, 75] {
+        assert_eq!(job(proxy, &OPTIONS, &key, "true").await.status, Some(status));
     }
 }
 

@@ -255,11 +255,13 @@ async fn whoever_meets_a_freeze_sees_who_why_and_until_when() {
     assert!(!token.contains([' ', '\'', '$', '(']), "{token}");
 
     let shown = format!("({reason}; until 20");
-    for words in [&["lock", &key][..], &["run", "--wait", "1ms", &key, "true"], &["run", "-v", &key, "true"]] {
+    for words in [&["lock", &key][..], &["run", "--wait", "1ms", &key, "true"], &["run", &key, "true"]] {
         let refused = step(words).await;
         fails(&refused, 75, &shown);
         assert!(refused.errors.contains(": ann/"), "{refused:?}");
     }
+    let Ended { status, errors, .. } = step(&["run", "--reason", reason, &key, "true"]).await;
+    assert_eq!((status, errors.as_str()), (Some(75), ""));
     let Ended { status, output, errors } = step(&["inspect", &key]).await;
     assert_eq!((status, errors.as_str()), (Some(75), ""));
     assert!(output.starts_with("held by ann/") && output.contains(&shown), "{output}");

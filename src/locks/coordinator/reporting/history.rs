@@ -254,9 +254,9 @@ impl History {
     }
 }
 
-/// Returns the ID of the hold that `record` stands for. For a token it is the digest that `RLOCKS` shows. The record of
+/// Returns the ID of the hold that `record` stands for. It is also the `holder` that `RLOCKS` shows. The record of
 /// an adopted lock changes with each renewal, so only its holder and its grant count.
-pub(super) fn hold_id(record: &[u8]) -> String {
+pub fn hold_id(record: &[u8]) -> String {
     match Token::value_in(record) {
         Some(value) => fingerprint(&[&holder_in(value), Token::grant_in(record)].concat()),
         None => fingerprint(record),

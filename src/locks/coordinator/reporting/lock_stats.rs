@@ -24,7 +24,7 @@ use crate::coordinator::AcquireRequest;
 use crate::coordinator::acquire::Attempt;
 use crate::counters::Counter;
 use crate::latency::Histogram;
-use crate::limits::{LOCK_PATTERNS, TRACKED_LOCKS, TRACKED_LOCKS_SWEEP_INTERVAL};
+use crate::limits::{DONE_SUFFIX, LAST_SUFFIX, LOCK_PATTERNS, TRACKED_LOCKS, TRACKED_LOCKS_SWEEP_INTERVAL};
 use crate::lock::{Moment, ReleaseVerdict, Resource, Token};
 use crate::protocol::glob::PatternSet;
 
@@ -200,7 +200,10 @@ impl LockStats {
 
     /// Returns the index of the first pattern that matches the name by which clients know the lock.
     fn pattern_of(&self, resource: &Resource) -> Option<usize> {
-        self.matcher.first_match(resource.lock_name())
+        let name = resource.lock_name();
+        // The records that `run` leaves last for days and then expire, so they would raise the alerts.
+        let is_record = [DONE_SUFFIX, LAST_SUFFIX].iter().any(|suffix| name.ends_with(suffix.as_bytes()));
+        self.matcher.first_match(name).filter(|_| !is_record)
     }
 
     /// Returns the statistics of each pattern under which one of the locks is counted, without duplicates.

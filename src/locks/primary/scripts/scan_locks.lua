@@ -10,7 +10,7 @@ local cursor, pattern, count, own_prefix, permit_prefix = ARGV[1], ARGV[2], ARGV
 local page = redis.call('scan', cursor, 'MATCH', pattern, 'COUNT', count)
 local names = {}
 for _, name in ipairs(page[2]) do
-  if name:sub(1, #own_prefix) ~= own_prefix or name:sub(1, #permit_prefix) == permit_prefix then
+  if name:find(own_prefix, 1, true) ~= 1 or name:find(permit_prefix, 1, true) == 1 then
     names[#names + 1] = name
   end
 end

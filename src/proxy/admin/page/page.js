@@ -3,6 +3,8 @@
 
 const POLL_INTERVAL_MS = 2000;
 const TIMEOUT_MS = 5000;
+/** Beside millions of other keys, the proxy searches for up to 20 seconds. */
+const SEARCH_TIMEOUT_MS = 30000;
 /** Rates are averaged over this many samples, which are a second apart. */
 const RATE_SAMPLES = 5;
 /** If at least this share of the lock requests fails, the failures are shown as an outage rather than a warning. */
@@ -293,8 +295,7 @@ const numberCell = (content) => make("td", content, { class: "number" });
 
 function breakCommand(lock, holder) {
   if (lock.argument === null) return null;
-  const only = lock.kind ? ` --holder ${holder.fingerprint}` : "";
-  const command = make("code", `redlock-proxy break${via}${only} ${lock.argument}`);
+  const command = make("code", `redlock-proxy break${via} --holder ${holder.fingerprint} ${lock.argument}`);
   return make("details", [make("summary", "how to break"), command], { "data-key": "command" });
 }
 
@@ -310,11 +311,13 @@ function holderCell(lock, holder) {
   return make("td", [name, owner && client && make("small", client), reason && make("q", reason), breakCommand(lock, holder)]);
 }
 
+const omitted = ({ holders, all_holders: all }) => all > holders.length && make("small", `${count(holders.length)} of ${one(all, "holder")}`);
+
 /** Returns a row for each holder. Only the first shows the waiters. */
 const lockRows = (lock) =>
   lock.holders.map((holder, index) => {
     const cells = [
-      make("td", [lock.key, lock.kind && make("small", lock.kind)]),
+      make("td", [lock.key, lock.kind && make("small", lock.kind), index === 0 && omitted(lock)]),
       holderCell(lock, holder),
       numberCell([unit("held for "), holder.age_ms === null ? "unknown" : duration(holder.age_ms / 1000)]),
       numberCell([unit("ends in "), holder.left_ms === null ? "never" : duration(holder.left_ms / 1000)]),
@@ -374,13 +377,20 @@ function show(state) {
 
 // Polling
 
-/** Why the proxy has refused the viewer. Polling then stops, since each try is a failed login. */
-let refusal = null;
+/** The proxy's refusal of the viewer. */
+class Refusal extends Error {}
 
-async function get(path) {
+let hasPassword = false;
+/** Whether the viewer's login has become invalid. Polling then stops, since each try is a failed login. */
+let isLoggedOut = false;
+
+async function get(path, signal) {
   // A page that was opened with a password in its address may not fetch a relative one.
-  const answer = await fetch(new URL(path, location.origin + location.pathname), { signal: AbortSignal.timeout(TIMEOUT_MS) });
-  if ([401, 403].includes(answer.status)) refusal = (await answer.text()).trim();
+  const answer = await fetch(new URL(path, location.origin + location.pathname), { signal });
+  if ([401, 403].includes(answer.status)) {
+    isLoggedOut ||= hasPassword || answer.status === 401;
+    throw new Refusal((await answer.text()).trim());
+  }
   if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
   return answer.json();
 }
@@ -389,9 +399,9 @@ let respondedAt = null;
 
 function showFailure(error) {
   document.body.className = "old";
-  if (refusal) {
+  if (error instanceof Refusal) {
     const age = respondedAt && `The data below is from ${new Date(respondedAt).toLocaleTimeString()}.`;
-    showVerdict("bad", "Reload the page to log in again", [`${capitalize(refusal)}.`, age]);
+    showVerdict("bad", isLoggedOut ? "Reload the page to log in again" : "The proxy refuses this page", [`${capitalize(error.message)}.`, age]);
   } else {
     const age = respondedAt && `The data below is ${duration((Date.now() - respondedAt) / 1000)} old.`;
     showVerdict("bad", "The proxy does not respond", [age ?? String(error.message)]);
@@ -400,36 +410,42 @@ function showFailure(error) {
 
 async function pollState() {
   try {
-    show(await get("state"));
+    const state = await get("state", AbortSignal.timeout(TIMEOUT_MS));
+    hasPassword = state.has_password;
+    show(state);
     respondedAt = Date.now();
     document.body.className = "";
   } catch (error) {
     showFailure(error);
-    if (refusal) return;
+    if (isLoggedOut && error instanceof Refusal) return;
   }
   setTimeout(pollState, POLL_INTERVAL_MS);
 }
 
-/** Ends the pause before the next request for locks. */
+/** Ends the current search for locks, or the pause before the next. */
 let hurry = () => {};
 
 /** Shows the locks, and returns the pause before the next search. */
 async function search(filter) {
   const began = performance.now();
+  const outdated = new AbortController();
+  hurry = () => outdated.abort();
   try {
     // A name that is copied from the table may bring the space around its cell.
-    const list = await get(`locks?${encodeURIComponent(filter.trim().toWellFormed())}`);
+    const path = `locks?${encodeURIComponent(filter.trim().toWellFormed())}`;
+    const list = await get(path, AbortSignal.any([outdated.signal, AbortSignal.timeout(SEARCH_TIMEOUT_MS)]));
     const pauseMs = Math.max(POLL_INTERVAL_MS, SEARCH_PAUSES * (performance.now() - began));
     showLocks(list, filter, pauseMs);
     return pauseMs;
   } catch {
+    if (outdated.signal.aborted) return 0;
     put("locks-note", "The list is out of date.");
     return POLL_INTERVAL_MS;
   }
 }
 
 async function pollLocks() {
-  while (!refusal) {
+  while (!isLoggedOut) {
     const filter = at("filter").value;
     // This costs the primaries something, so a tab in the background does not ask.
     const pauseMs = document.hidden ? POLL_INTERVAL_MS : await search(filter);
@@ -439,13 +455,20 @@ async function pollLocks() {
 
 // The filter is kept in the address, for a reload or a link.
 function readFilter() {
-  at("filter").value = new URLSearchParams(location.hash.slice(1)).get("name") ?? "";
+  const name = new URLSearchParams(location.hash.slice(1)).get("name") ?? "";
+  if (name === at("filter").value) return;
+  at("filter").value = name;
+  searchAgain();
+}
+
+function searchAgain() {
+  put("locks-note", "Searching …");
   hurry();
 }
 
 at("filter").addEventListener("input", () => {
   location.replace(`#${new URLSearchParams({ name: at("filter").value })}`);
-  hurry();
+  searchAgain();
 });
 addEventListener("hashchange", readFilter);
 readFilter();

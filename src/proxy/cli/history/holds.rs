@@ -4,6 +4,7 @@
 //! has ended between the time up to which it is known to have lasted, and the latest `until_ms` of any proxy.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
@@ -75,13 +76,13 @@ pub(super) fn holds(mut lines: Vec<Value>) -> Vec<Hold> {
     holds
 }
 
-/// Returns those of `holds` that covered the Unix time `at_ms`, and the IDs of those that only seem to, since a later hold
+/// Returns those of `holds` that covered any of the Unix times `at_ms`, and the IDs of those that only seem to, since a later hold
 /// has replaced them.
-pub(super) fn holds_at(mut holds: Vec<Hold>, at_ms: i64) -> (Vec<Hold>, Vec<Value>) {
-    holds.retain(|hold| hold.began_ms() <= at_ms);
-    let open = holds.iter().filter(|hold| at_ms <= hold.until_ms());
-    let (replaced, held): (Vec<_>, Vec<_>) =
-        open.partition(|hold| holds.iter().rev().any(|later| later.replaces(hold)));
+pub(super) fn holds_at(mut holds: Vec<Hold>, at_ms: &RangeInclusive<i64>) -> (Vec<Hold>, Vec<Value>) {
+    holds.retain(|hold| hold.began_ms() <= *at_ms.end());
+    let open = holds.iter().filter(|hold| *at_ms.start() <= hold.until_ms());
+    let (replaced, held): (Vec<_>, Vec<_>) = open
+        .partition(|hold| holds.iter().rev().any(|later| later.began_ms() <= *at_ms.start() && later.replaces(hold)));
     (held.into_iter().cloned().collect(), replaced.iter().map(|hold| hold.first["hold"].clone()).collect())
 }
 

@@ -38,8 +38,7 @@ pub(super) struct Request<'a> {
     /// Whether `--owner` identifies the holder, rather than being a label.
     pub(super) takes_over: bool,
     pub(super) options: &'a RequestArgs,
-    /// Whether to find out who holds the lock before a wait, or if it is refused without one. That costs a request, so it
-    /// is done only for a message that will be shown.
+    /// Whether to name the holder before a wait, and if the lock is refused without one.
     pub(super) names_holder: bool,
     /// Whether the proxy is in this process.
     pub(super) is_direct: bool,
@@ -71,7 +70,7 @@ impl Request<'_> {
 }
 
 /// Acquires the lock, waiting and retrying for up to `--wait`. Calls `on_wait` once with a message that names
-/// the holder, if the request has to wait and `names_holder` is set.
+/// the holder, if the request has to wait and `names_holder` is set, or if an otherwise silent refusal has a reason.
 pub(super) async fn take(
     client: &mut LockClient,
     request: &Request<'_>,
@@ -120,6 +119,15 @@ async fn retry(
     let owners = if request.takes_over { Owners::Fixed(&label) } else { Owners::Unique(&prefix) };
 
     match Acquisition::new(client, lock, owners).run(&mut strategy, request.times, deadline).await {
+        Err(Error::NotAcquired) if !request.names_holder && !request.options.waits() => {
+            // A reason is meant for whoever is refused, but not for the same job on another host.
+            if let Some(holder) =
+                holder::with_other_reason(client, request.key, request.options.reason.as_deref()).await
+            {
+                (strategy.on_wait)(format!("{HELD}: {holder}"));
+            }
+            Err(Failure::Refused(HELD.to_owned()))
+        }
         Err(Error::NotAcquired) => Err(Failure::Refused(refusal(client, request).await)),
         outcome => Ok(outcome?),
     }
@@ -215,9 +223,7 @@ impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
 
 /// Returns the message for a lock that was refused.
 async fn refusal(client: &mut LockClient, request: &Request<'_>) -> String {
-    let is_shown = request.names_holder || request.options.waits();
-    let named = if is_shown { holder(client, request).await } else { None };
-    named.unwrap_or_else(|| HELD.to_owned())
+    holder(client, request).await.unwrap_or_else(|| HELD.to_owned())
 }
 
 /// Returns the message that names the holder.

@@ -23,8 +23,7 @@ use super::{LOST, RunEnd, holder, record};
 use crate::cli::args::shown_time;
 use crate::cli::proxy::Fields;
 use crate::command::reason;
-use crate::limits::{RUN_RECORD_TIMEOUT, RUN_STEP_TIMEOUT};
-use crate::router::DONE_SUFFIX;
+use crate::limits::{DONE_SUFFIX, RUN_RECORD_TIMEOUT, RUN_STEP_TIMEOUT};
 
 /// The owner of every check. So the next one takes over what an interrupted check has left.
 const CHECKER: &str = "checking";
@@ -57,6 +56,8 @@ pub(super) struct DueJob<'a> {
     began: Moment,
     /// The period of `--once-per`.
     period: Option<Period>,
+    /// With `--permits`, the owner of the record that the job takes before it starts, since other jobs check theirs meanwhile.
+    reservation: Option<String>,
 }
 
 impl<'a> DueJob<'a> {
@@ -73,10 +74,12 @@ impl<'a> DueJob<'a> {
         let mut label = run.request.label();
         label.truncate(label.floor_char_boundary(LABEL_BYTES));
         let lock = run.request.lock(&name(&run.key));
-        let mut job = Self { run, lock, longest, label, began: now(), period: None };
+        let reserved = |_| reason::owner_with(&label, &format!("started at {}", Timestamp::now()));
+        let reservation = run.request.permits.map(reserved);
+        let mut job = Self { run, lock, longest, label, began: now(), period: None, reservation };
 
         let waits = run.hold.is_some() && run.request.waits();
-        while !job.is_unrecorded(client, start.deadline.max(now().after(RUN_STEP_TIMEOUT))).await? {
+        while !job.is_due(client, start.deadline.max(now().after(RUN_STEP_TIMEOUT))).await? {
             if !waits || start.deadline.has_passed() {
                 let text = refusal(client, &run.key, names_holder || waits).await;
                 return Err(if waits { Failure::Refused(text) } else { Failure::Done(text) });
@@ -91,8 +94,15 @@ impl<'a> DueJob<'a> {
         Ok(Some(job))
     }
 
-    async fn is_unrecorded(&self, client: &mut LockClient, deadline: Moment) -> Result<bool, Failure> {
-        record::clear(client, &self.lock, CHECKER, self.longest, deadline).await.map_err(|failure| match failure {
+    async fn is_due(&self, client: &mut LockClient, deadline: Moment) -> Result<bool, Failure> {
+        let is_due = match &self.reservation {
+            Some(owner) => {
+                let token = record::write(client, &self.lock, owner, now().after(self.longest), deadline).await;
+                token.map(|token| token.is_some())
+            }
+            None => record::clear(client, &self.lock, CHECKER, self.longest, deadline).await,
+        };
+        is_due.map_err(|failure| match failure {
             Failure::Unavailable(text) if text.starts_with(YOUNG_SET) => {
                 Failure::Unavailable(format!("the job is not started, since it may have run already: {text}"))
             }
@@ -117,14 +127,16 @@ impl<'a> DueJob<'a> {
             }
             last => last.inspect_err(|failure| warn(failure.clone())),
         };
-        let earlier = last.as_ref().ok().and_then(|last| Some(last.as_ref()?.begins));
+        let earlier = last.as_ref().ok().and_then(|last| Some(last.as_ref()?.period));
         let period = Period::of(start, length, earlier);
-        if period.time_left().is_zero() {
+        if period.time_left(length).is_zero() {
             return Err(Failure::Refused("the job's period has ended while it waited for the lock".to_owned()));
         }
 
-        if let (false, Ok(last)) = (period.is_regular, last) {
-            let last = Last { begins: period.begins, success: last.and_then(|last| last.success) };
+        if let Ok(last) = last
+            && earlier.is_none_or(|earlier| earlier.begins < period.begins)
+        {
+            let last = Last { period, success: last.and_then(|last| last.success) };
             last.write(client, key, self.longest).await.unwrap_or_else(warn);
         }
         Ok(period)
@@ -133,12 +145,17 @@ impl<'a> DueJob<'a> {
     /// Records that the job has ended with `end`. The error is the message for the user.
     pub(super) async fn record(&self, client: &mut LockClient, end: RunEnd) -> Result<(), String> {
         let has_succeeded = end == RunEnd::Status(0);
-        let until = match self.period {
+        let until = match self.period.zip(self.run.once_per) {
             _ if end == LOST => return Ok(()),
-            Some(period) if has_succeeded => now().after(period.time_left()),
+            Some((period, length)) if has_succeeded => now().after(period.time_left(length)),
             Some(_) => return Ok(()),
             None => self.began.after(self.run.hold_for(end)),
         };
+
+        if let Some(owner) = &self.reservation {
+            let shortened = if has_succeeded { Ok(()) } else { self.shorten(client, owner, until).await };
+            return shortened.map_err(|failure| format!("the whole --hold remains: {}", failure.into_text()));
+        }
 
         let ended = Timestamp::now();
         let outcome = if has_succeeded { "succeeded" } else { "failed" };
@@ -146,16 +163,22 @@ impl<'a> DueJob<'a> {
         self.write(client, &owner, until).await.map_err(|failure| unrecorded(&failure.into_text()))?;
 
         let Some(period) = self.period else { return Ok(()) };
-        let last = Last { begins: period.begins, success: Some((ended, self.label.clone())) };
+        let last = Last { period, success: Some((ended, self.label.clone())) };
         let written = last.write(client, &self.run.key, self.longest).await;
         written.map_err(|failure| format!("`inspect` may not show this success: {}", failure.into_text()))
+    }
+
+    /// Replaces the record of `owner` by one that ends at `until`.
+    async fn shorten(&self, client: &mut LockClient, owner: &str, until: Moment) -> Result<(), Failure> {
+        record::clear(client, &self.lock, owner, self.longest, now().after(RUN_RECORD_TIMEOUT)).await?;
+        self.write(client, owner, until).await
     }
 
     async fn write(&self, client: &mut LockClient, owner: &str, until: Moment) -> Result<(), Failure> {
         let deadline = until.min(now().after(RUN_RECORD_TIMEOUT));
         while !until.has_passed() && record::write(client, &self.lock, owner, until, deadline).await?.is_none() {
             // The obstacle is a check's leftover, or else the record of a nested or parallel job, which serves as well.
-            if !self.is_unrecorded(client, deadline).await? {
+            if !record::clear(client, &self.lock, CHECKER, self.longest, deadline).await? {
                 break;
             }
         }

@@ -18,8 +18,19 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Describes the holder of `key`, if that is known: the lock may have been released, or the user may lack the right.
 pub(super) async fn find(client: &mut LockClient, key: &str) -> Option<String> {
+    describe(&inspect(client, key).await?)
+}
+
+/// Like [`find`], but only if the holder states a reason other than `own`.
+pub(super) async fn with_other_reason(client: &mut LockClient, key: &str, own: Option<&str>) -> Option<String> {
+    let reply = inspect(client, key).await?;
+    let reason = Fields::of(&reply).ok()?.bytes("reason")?;
+    describe(&reply).filter(|_| own.is_none_or(|own| own.as_bytes() != reason))
+}
+
+async fn inspect(client: &mut LockClient, key: &str) -> Option<Answer> {
     let (proxy, connection) = current(client);
-    describe(&connection.ask(proxy, &["RINSPECT", key], RUN_CONNECT_TIMEOUT).await.ok()?)
+    connection.ask(proxy, &["RINSPECT", key], RUN_CONNECT_TIMEOUT).await.ok()
 }
 
 /// Returns the reply to `RINSPECT` if `key` is held, and `None` if it is free. Fails if the primaries do not show which.

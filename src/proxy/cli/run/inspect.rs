@@ -4,14 +4,15 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::client::Failure;
+use super::client::{Failure, LockClient, current};
 use super::last::Last;
 use super::options::SourceArgs;
 use super::steps::Step;
 use super::{done, holder};
 use crate::cli::args::shown_time;
 use crate::cli::print;
-use crate::cli::proxy::printable;
+use crate::cli::proxy::{Status, printable};
+use crate::limits::RUN_STEP_TIMEOUT;
 
 const AFTER_HELP: &str = "\
 Exit status: 0 when the lock is free, 75 when it is held, 69 when no proxy answers or the primaries do not show which, 64 \
@@ -19,6 +20,9 @@ when the options are invalid.
 
 Example:
   redlock-proxy inspect deploy || exit    # ends a script during a freeze";
+
+const YOUNG: &str = "the set is new, or may have lost data; see `redlock-proxy primaries`, and end that state with \
+`redlock-proxy primaries begin --now`";
 
 const HELD_STATUS: u8 = 75;
 
@@ -37,6 +41,10 @@ pub struct InspectArgs {
 pub(in crate::cli) fn inspect(InspectArgs { key, source }: &InspectArgs) -> ExitCode {
     Step::new("inspect", key, source, false, HELD_STATUS).run(async |client| {
         let held = holder::read(client, key).await?;
+        if held.is_none() && is_young(client).await {
+            return Err(Failure::Unavailable(format!("cannot tell whether a long lock is held: {YOUNG}")));
+        }
+
         let state = |reply| format!("held by {}", holder::describe(reply).unwrap_or_else(|| "a client".to_owned()));
         print_line(&held.as_ref().map_or("free".to_owned(), state));
 
@@ -50,6 +58,11 @@ pub(in crate::cli) fn inspect(InspectArgs { key, source }: &InspectArgs) -> Exit
         // The output has said it.
         if held.is_some() { Err(Failure::Refused(String::new())) } else { Ok(String::new()) }
     })
+}
+
+async fn is_young(client: &mut LockClient) -> bool {
+    let (proxy, connection) = current(client);
+    connection.ask(proxy, &["INFO", "redlock"], RUN_STEP_TIMEOUT).await.is_ok_and(|info| Status::of(&info).is_young)
 }
 
 fn print_line(line: &str) {

@@ -1,4 +1,4 @@
-//! The record `KEY#last`, which has the beginning of one of a job's [periods](super::period), and its last success.
+//! The record `KEY#last`, which has the latest of a job's [periods](super::period), and its last success.
 //!
 //! Whether the job has run does not depend on it. If it is lost, the next start begins a period.
 
@@ -9,15 +9,15 @@ use redlock_proxy_client::protocol::{Command, Moment, limit_in};
 use redlock_proxy_client::{Error, Lock};
 
 use super::client::{Failure, LockClient, now};
+use super::period::{Period, Phase};
 use super::{holder, record};
 use crate::cli::proxy::Fields;
-use crate::limits::{RUN_LONGEST_TTL, RUN_STEP_TIMEOUT};
-use crate::router::LAST_SUFFIX;
+use crate::limits::{LAST_SUFFIX, RUN_LONGEST_TTL, RUN_STEP_TIMEOUT};
 
-/// The record's content. Its owner is `period=<time>`, followed by `,success=<time>,by=<label>` if there is one.
+/// The record's content. Its owner is `period=<time>,phase=<phase>`, followed by `,success=<time>,by=<label>` if there is one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Last {
-    pub(super) begins: Timestamp,
+    pub(super) period: Period,
     /// When the job last succeeded, and the label of its owner.
     pub(super) success: Option<(Timestamp, String)>,
 }
@@ -45,16 +45,28 @@ impl Last {
 
     fn owner(&self) -> String {
         let success = self.success.as_ref().map_or_default(|(at, label)| format!(",success={at:.0},by={label}"));
-        format!("period={:.3}{success}", self.begins)
+        let phase = match self.period.phase {
+            Phase::New => "new",
+            Phase::Kept => "kept",
+            Phase::Missed => "missed",
+        };
+        format!("period={:.3},phase={phase}{success}", self.period.begins)
     }
 
     fn parse(owner: &str) -> Option<Self> {
-        let rest = owner.strip_prefix("period=")?;
-        let Some((begins, success)) = rest.split_once(",success=") else {
-            return Some(Self { begins: rest.parse().ok()?, success: None });
+        let (begins, rest) = owner.strip_prefix("period=")?.split_once(",phase=")?;
+        let (phase, success) = rest.split_once(",success=").map_or((rest, None), |(phase, rest)| (phase, Some(rest)));
+        let phase = match phase {
+            "new" => Phase::New,
+            "kept" => Phase::Kept,
+            "missed" => Phase::Missed,
+            _ => return None,
         };
+
+        let period = Period { begins: begins.parse().ok()?, phase };
+        let Some(success) = success else { return Some(Self { period, success: None }) };
         let (at, label) = success.split_once(",by=")?;
-        Some(Self { begins: begins.parse().ok()?, success: Some((at.parse().ok()?, label.to_owned())) })
+        Some(Self { period, success: Some((at.parse().ok()?, label.to_owned())) })
     }
 }
 

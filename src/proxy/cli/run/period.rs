@@ -1,15 +1,16 @@
 //! The periods of `--once-per`.
 //!
 //! A job's periods follow its schedule, and not the calendar, so they need no time zone, and no boundary falls between
-//! the hosts' starts. The first start begins a period, and the next ones follow at equal intervals. A late start or a
-//! late success therefore moves nothing.
+//! the hosts' starts. The first start begins a period, and the next ones follow at equal intervals. One late start or a
+//! late success therefore moves nothing. But if the periods' first starts keep missing their beginnings, the schedule is
+//! another, or began with a trial by hand. The periods then move to it.
 //!
 //! The next start may come early: by a host's clock, on a day of 23 hours, or after February. So a start in the last part
 //! of a period, its *margin*, begins the next one. The periods thus settle on the schedule's earliest start.
 
 use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 /// A period that is long enough for it has a margin that covers the change to summer time.
 const SUMMER_TIME_MARGIN: Duration = Duration::from_mins(65);
@@ -19,22 +20,52 @@ const SHORTEST_WITH_SUMMER_TIME: Duration = Duration::from_hours(2);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Period {
     pub(super) begins: Timestamp,
-    /// When its margin begins.
-    pub(super) ends: Timestamp,
-    /// Whether it follows from the earlier one. Otherwise later starts must learn of it.
-    pub(super) is_regular: bool,
+    pub(super) phase: Phase,
+}
+
+/// What is known of whether the periods begin when the schedule starts the job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// They rest on a single start.
+    New,
+    /// This period's first start came at its beginning.
+    Kept,
+    /// The previous period's did, but this one's came late.
+    Missed,
 }
 
 impl Period {
-    /// Returns the period of a job that starts at `start`, if an earlier period began at `earlier`.
-    pub(super) fn of(start: Timestamp, length: Duration, earlier: Option<Timestamp>) -> Self {
-        let without_margin = Self::without_margin(length);
-        let elapsed = |earlier| start.duration_since(earlier).as_nanos().rem_euclid(length.as_nanos().cast_signed());
-        let elapsed = earlier.map(|earlier| SignedDuration::from_nanos_i128(elapsed(earlier)).unsigned_abs());
-        let elapsed = elapsed.filter(|elapsed| *elapsed < without_margin);
+    /// Returns the period of a job that starts at `start`, given that of an `earlier` start.
+    pub(super) fn of(start: Timestamp, length: Duration, earlier: Option<Self>) -> Self {
+        let new = Self { begins: start, phase: Phase::New };
+        let Some(earlier) = earlier else { return new };
+        // A waiter may have started before the job that it has waited for.
+        let Ok(elapsed) = Duration::try_from(start.duration_since(earlier.begins)) else {
+            return Self { begins: start, ..earlier };
+        };
 
-        let begins = start - elapsed.unwrap_or_default();
-        Self { begins, ends: begins + without_margin, is_regular: elapsed.is_some() }
+        let without_margin = Self::without_margin(length);
+        if elapsed < without_margin {
+            // After a failed trial, the schedule's first start would get only the rest of its period.
+            let follows_trial = earlier.phase == Phase::New && elapsed > length / 2;
+            return if follows_trial { new } else { earlier };
+        }
+
+        let delay = Duration::from_nanos_u128(elapsed.as_nanos() % length.as_nanos());
+        if delay >= without_margin {
+            Self { begins: start, phase: Phase::Kept }
+        } else if delay + without_margin < length {
+            Self { begins: start - delay, phase: Phase::Kept }
+        } else if earlier.phase == Phase::Kept {
+            Self { begins: start - delay, phase: Phase::Missed }
+        } else {
+            new
+        }
+    }
+
+    /// Returns when its margin begins.
+    fn ends(self, length: Duration) -> Timestamp {
+        self.begins + Self::without_margin(length)
     }
 
     /// Returns the longest time for which a success makes the job skip.
@@ -43,8 +74,8 @@ impl Period {
         length.saturating_sub(least.max(length / 10))
     }
 
-    pub(super) fn time_left(self) -> Duration {
-        Duration::try_from(self.ends.duration_since(Timestamp::now())).unwrap_or_default()
+    pub(super) fn time_left(self, length: Duration) -> Duration {
+        Duration::try_from(self.ends(length).duration_since(Timestamp::now())).unwrap_or_default()
     }
 }
 

@@ -100,7 +100,8 @@ fn classify(origin: &Origin) -> Option<Received> {
         return Some(Received::Child);
     }
 
-    let is_systemd = |id| std::fs::read(format!("/proc/{id}/comm")).is_ok_and(|name| name == b"systemd\n");
+    // With `ProtectProc`, a unit sees only its own user's processes.
+    let is_systemd = |id| std::fs::read(format!("/proc/{id}/comm")).map_or(id == 1, |name| name == b"systemd\n");
     let sender = match origin.cause {
         Cause::Sent(_) if origin.process.is_some_and(|process| is_systemd(process.pid)) => Sender::Systemd,
         Cause::Sent(_) => Sender::Other,

@@ -1,6 +1,6 @@
 //! Lists the held locks: for RLOCKS, the status page, and the plan of RPRIMARIES BEGIN.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,8 +16,8 @@ use tokio::time::timeout;
 use crate::command::{GrantDetails, HeldLock, Rlocks, glob};
 use crate::config::User;
 use crate::limits::{
-    CONCURRENT_INSPECTIONS, COUNTED_LOCKS, LISTED_LOCKS_BYTES, LISTED_QUEUES, PERMITS_PER_READ, PLAN_LISTING_TIME,
-    READERS_SEARCHED, SHOWN_INSPECTIONS, SHOWN_LOCKS, SHOWN_SEARCH_TIME,
+    CONCURRENT_INSPECTIONS, COUNTED_LOCKS, FIRST_HOLDERS, LISTED_LOCKS_BYTES, LISTED_QUEUES, NAMED_SEARCH_TIME,
+    PERMITS_PER_READ, PLAN_LISTING_TIME, READERS_SEARCHED, SHOWN_INSPECTIONS, SHOWN_LOCKS, SHOWN_SEARCH_TIME,
 };
 use crate::router::Patterns;
 use crate::session::Service;
@@ -31,6 +31,10 @@ struct Listing<'a> {
     visible: Option<&'a Patterns>,
     locks: Vec<HeldLock>,
     names: HashSet<Bytes>,
+    /// The number of holders that each listed lock is known to have.
+    holders: HashMap<Resource, usize>,
+    /// The holders that are added last, so that one lock's crowd hides no other lock.
+    deferred: Vec<HeldLock>,
     /// How many more bytes the reply may have, and how many more names may be inspected.
     bytes: usize,
     inspections: usize,
@@ -57,6 +61,8 @@ pub(crate) struct Total {
 struct Found {
     name: Resource,
     holders: Vec<HeldLock>,
+    /// The number of holders that were not read.
+    unread: usize,
     has_gap: bool,
     /// If the name is that of a semaphore, the permits that may be held.
     semaphore: Option<Permits>,
@@ -88,6 +94,7 @@ pub(in crate::session) async fn list(
     let mut listing = Listing::new(user, service, client);
     match listing.fill(&command).await {
         Ok(()) => {
+            listing.add_deferred(&command);
             service.details.complete(&mut listing.locks).await;
             let is_partial = listing.is_partial();
             Rlocks::found(listing.locks, is_partial)
@@ -102,12 +109,14 @@ pub(crate) struct Overview {
     /// Whether the search has ended before it had seen all locks.
     pub(crate) is_partial: bool,
     pub(crate) total: Total,
+    /// The number of holders that each lock is known to have.
+    pub(crate) holders: HashMap<Resource, usize>,
 }
 
 /// Lists the `visible` locks whose names contain `filter`, with a bounded amount of work. The lock of exactly that name, and those
 /// with the most waiters, are read first, so they are listed however many keys the primaries have.
 pub(crate) async fn overview(filter: &[u8], visible: &Patterns, service: &Arc<Service>) -> Result<Overview, String> {
-    let pattern = [b"*", &escaped(filter)[..], b"*"].concat().into();
+    let pattern = ending_in(&[&escaped(filter)[..], b"*"].concat()).into();
     let command = Rlocks { pattern, count: SHOWN_LOCKS, owner: None, has_details: true };
     let client = ClientPresence::default();
     let mut listing = Listing {
@@ -118,14 +127,18 @@ pub(crate) async fn overview(filter: &[u8], visible: &Patterns, service: &Arc<Se
     };
 
     let named = Resource::new(filter, service.limits.key_bytes).ok().filter(|_| !filter.is_empty());
-    let search = async {
-        listing.add_with_permits(named.into_iter().collect(), &command).await.map_err(NoQuorum::into_text)?;
-        listing.fill(&command).await
-    };
-    timeout(SHOWN_SEARCH_TIME, search).await.unwrap_or(Ok(()))?;
+    listing.add_with_permits(named.into_iter().collect(), &command).await.map_err(NoQuorum::into_text)?;
+    let time = if listing.locks.is_empty() { SHOWN_SEARCH_TIME } else { NAMED_SEARCH_TIME };
+    timeout(time, listing.fill(&command)).await.unwrap_or(Ok(()))?;
 
+    listing.add_deferred(&command);
     service.details.complete(&mut listing.locks).await;
-    Ok(Overview { is_partial: listing.is_partial(), total: listing.total, locks: listing.locks })
+    Ok(Overview {
+        is_partial: listing.is_partial(),
+        total: listing.total,
+        holders: listing.holders,
+        locks: listing.locks,
+    })
 }
 
 /// Returns up to `count` locks that are found quickly. Scanning a primary with application data can take minutes, so
@@ -150,6 +163,8 @@ impl<'a> Listing<'a> {
             visible: user.map(|user| &user.rights.inspect),
             locks: Vec::new(),
             names: HashSet::new(),
+            holders: HashMap::new(),
+            deferred: Vec::new(),
             bytes: LISTED_LOCKS_BYTES.min(service.limits.output_buffer_bytes / 2),
             inspections: usize::MAX,
             is_cut: false,
@@ -252,7 +267,7 @@ impl<'a> Listing<'a> {
     /// built. The permits of a semaphore are found too, since their keys end in the semaphore's name.
     async fn read(&mut self, index: usize, command: &Rlocks) -> Result<(), ListError> {
         let primaries = self.service.applicable.as_ref().ok_or(NoVoteReason::NotConnected)?;
-        let mut keys = primaries.scan(index, &[b"*", &*command.pattern].concat()).await?;
+        let mut keys = primaries.scan(index, &ending_in(&command.pattern)).await?;
         let longest = self.service.limits.key_bytes;
 
         self.total = Total::default();
@@ -288,13 +303,16 @@ impl<'a> Listing<'a> {
         let mut reads = reads.buffered(CONCURRENT_INSPECTIONS);
         let mut semaphores = Vec::new();
         while !self.is_cut
-            && let Some(Found { name, holders, has_gap, semaphore }) = reads.try_next().await?
+            && let Some(Found { name, holders, unread, has_gap, semaphore }) = reads.try_next().await?
         {
             self.inspections -= 1;
             self.has_gaps |= has_gap;
             // A scan may return the same key twice.
             if !holders.is_empty() && self.names.insert(Bytes::copy_from_slice(name.as_bytes())) {
-                holders.into_iter().for_each(|holder| self.push(holder, command));
+                for holder in holders {
+                    self.push(holder, command);
+                }
+                *self.holders.entry(name.client_name().into_owned()).or_default() += unread;
             }
             self.is_cut |= self.inspections == 0;
             semaphores.extend(semaphore.map(|permits| (name, permits)));
@@ -303,11 +321,31 @@ impl<'a> Listing<'a> {
     }
 
     fn push(&mut self, holder: HeldLock, command: &Rlocks) {
-        self.is_cut |= self.locks.len() == command.count || self.bytes == 0;
-        if !self.is_cut {
-            self.bytes = self.bytes.saturating_sub(holder.reply_bytes());
-            self.locks.push(holder);
+        let known = self.holders.entry(holder.resource.clone()).or_default();
+        *known += 1;
+
+        if *known <= FIRST_HOLDERS {
+            self.append(holder, command);
+        } else if self.deferred.len() < command.count {
+            self.deferred.push(holder);
+        } else {
+            self.has_gaps = true;
         }
+    }
+
+    fn add_deferred(&mut self, command: &Rlocks) {
+        for holder in std::mem::take(&mut self.deferred) {
+            self.append(holder, command);
+        }
+    }
+
+    fn append(&mut self, holder: HeldLock, command: &Rlocks) {
+        if self.locks.len() == command.count || self.bytes == 0 {
+            self.is_cut = true;
+            return;
+        }
+        self.bytes = self.bytes.saturating_sub(holder.reply_bytes());
+        self.locks.push(holder);
     }
 
     /// Drops the names that a quorum holds for another owner. A few commands show that for a whole page of names.
@@ -322,6 +360,11 @@ impl<'a> Listing<'a> {
     }
 }
 
+/// Returns the pattern for the names whose end matches `pattern`. `**` would not match the empty name.
+fn ending_in(pattern: &[u8]) -> Vec<u8> {
+    if pattern.starts_with(b"*") { pattern.to_vec() } else { [b"*", pattern].concat() }
+}
+
 /// Reads the holders of the lock `name` from a quorum of primaries. Fails if the primaries are overloaded.
 async fn read_holders(
     service: &Arc<Service>,
@@ -334,10 +377,10 @@ async fn read_holders(
     let readers = if command.owner.is_some() { READERS_SEARCHED } else { command.count };
     let found = coordinator.known_holders_of(&name, readers).await;
 
-    let is_unread = found.state == LockState::Unknown && !found.is_incomplete;
-    let has_gap = is_unread || found.holders.len() < found.count;
+    let unread = found.count.saturating_sub(found.holders.len());
+    let has_gap = unread > 0 || (found.state == LockState::Unknown && !found.is_incomplete);
     let semaphore = found.semaphore;
-    let Some(mode) = found.mode else { return Ok(Found { name, holders: Vec::new(), has_gap, semaphore }) };
+    let Some(mode) = found.mode else { return Ok(Found { name, holders: Vec::new(), unread, has_gap, semaphore }) };
 
     let lock = name.client_name().into_owned();
     let waiters = coordinator.waiters(&lock);
@@ -356,7 +399,7 @@ async fn read_holders(
         }
     };
     let holders = found.holders.into_iter().filter(|holder| command.wants(&holder.token)).map(held).collect();
-    Ok(Found { name, holders, has_gap, semaphore })
+    Ok(Found { name, holders, unread, has_gap, semaphore })
 }
 
 /// Returns what this proxy knows about a holder. `session` names the connection that the lock is bound to.

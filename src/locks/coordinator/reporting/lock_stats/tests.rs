@@ -81,6 +81,15 @@ fn a_lock_of_another_proxy_ages_from_its_first_extension_and_counts_nowhere_else
 }
 
 #[test]
+fn the_records_of_a_job_are_not_measured() {
+    let stats = stats_of(&["*"]);
+    for key in ["job", "job#done", "job#last"] {
+        stats.insert(&name(key), &token(1), second(1), second(10), &[]);
+    }
+    assert_eq!(stats.collect(second(2))[0].1.count, 1);
+}
+
+#[test]
 fn the_table_is_bounded_and_recovers_without_a_scrape() {
     let (stats, resource) = (stats_of(&["*"]), name("a"));
     let total = TRACKED_LOCKS + TRACKED_LOCKS / 5;
