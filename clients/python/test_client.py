@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import functools
 import gc
 import inspect
 import itertools
@@ -26,6 +27,16 @@ import redis
 from asgiref.sync import sync_to_async
 from redis import ResponseError
 from redlock_proxy import Client, Lock, Lost, NotAcquired, Term
+
+
+@contextlib.contextmanager
+def managed() -> Iterator[None]:
+    yield
+
+
+@contextlib.asynccontextmanager
+async def managed_async() -> AsyncIterator[None]:
+    yield
 
 
 class Locks(unittest.IsolatedAsyncioTestCase):
@@ -146,8 +157,87 @@ class Locks(unittest.IsolatedAsyncioTestCase):
         for function in rows, rows_async:
             self.assertRaisesRegex(TypeError, "generator", self.one.lock("py:generator"), function)
 
-    def test_a_detached_lock_outlives_its_blocks_and_its_client(self) -> None:
-        with self.one.lock("py:detached", fence=True) as first, self.one.lock("py:detached", fence=True):
+    def test_a_wrapped_body_that_runs_later_cannot_be_decorated(self) -> None:
+        async def work() -> None: ...
+
+        @functools.wraps(work)
+        def logged() -> Any:
+            return work()
+
+        functions: list[Any] = [logged, staticmethod(work), managed, managed_async]
+        for function in functions:
+            self.assertRaisesRegex(TypeError, "`with` block inside", self.one.lock("py:wrapped"), function)
+
+    async def test_a_result_that_runs_later_is_closed_and_rejected(self) -> None:
+        class Job:
+            async def __call__(self) -> None: ...
+
+        async def rows_async() -> AsyncIterator[None]:
+            yield
+
+        async def forward(result: object) -> object:
+            return result
+
+        lock, coroutine, generator = self.one.lock("py:later"), Job()(), (row for row in "ab")
+        self.assertRaisesRegex(TypeError, "directly on the `async def`", lock(Job()))
+        for result in coroutine, generator, rows_async(), managed(), managed_async():
+            self.assertRaisesRegex(TypeError, "`with` block inside", lock(lambda it: it), result)
+            with self.assertRaisesRegex(TypeError, "`with` block inside"):
+                await lock(forward)(result)
+        self.assertEqual(inspect.getcoroutinestate(coroutine), inspect.CORO_CLOSED)
+        self.assertEqual(list(generator), [])
+        self.assert_free("py:later")
+
+    def test_the_decorator_needs_its_parentheses(self) -> None:
+        self.assertRaisesRegex(TypeError, "As a decorator", self.one.lock, lambda: None)
+
+    async def test_a_resume_that_is_cancelled_after_its_confirmation_releases_nothing(self) -> None:
+        async def interrupted_async(outcome: Any) -> None:
+            outcome.wait()
+            raise asyncio.CancelledError
+
+        def interrupted(outcome: Any) -> None:
+            outcome.wait()
+            raise KeyboardInterrupt
+
+        token = self.other.lock("py:cancelled").acquire().detach()
+        lock = self.one.resume("py:cancelled", token=token)
+        with mock.patch.multiple("redlock_proxy._threads.Outcome", result=interrupted, result_async=interrupted_async):
+            for take in lock.acquire, lock.__enter__:
+                self.assertRaises(KeyboardInterrupt, take)
+            for take_async in lock.acquire_async, lock.__aenter__:
+                with self.assertRaises(asyncio.CancelledError):
+                    await take_async()
+
+        # This waits for the releases in flight.
+        self.one.close()
+        self.other.resume("py:cancelled", token=token).acquire().release()
+        self.assert_free("py:cancelled")
+
+    def test_a_term_that_blocks_share_cannot_be_detached(self) -> None:
+        with self.one.lock("py:sharers") as outer:
+            with self.one.lock("py:sharers") as inner:
+                self.assertRaisesRegex(RuntimeError, "outermost", inner.detach)
+            outer.detach()
+
+    def test_a_refused_resume_does_not_give_its_ttl_to_some_keys(self) -> None:
+        token = self.one.lock("py:some", ttl=60).acquire().detach()
+        self.assertRaises(Lost, self.one.resume("py:some", "py:rest", token=token, ttl=3600).acquire)
+        operator: Any = self.enterContext(redis.Redis.from_url(os.environ["PROXIES"].split(",")[0], protocol=2))
+        fields = operator.execute_command("RINSPECT", "py:some")
+        self.assertLessEqual(fields[fields.index(b"ttl") + 1], 60_000)
+
+    def test_a_token_may_be_bytes_and_have_any_whitespace_before_its_fence(self) -> None:
+        first = self.one.campaign("py:forms", "step 1").acquire()
+        token = first.detach()
+        forms: list[str | bytes] = [token.encode(), *(token.replace("\n", space) for space in (" ", "\t", " \r\n "))]
+        for form in forms:
+            term = self.one.resume("py:forms", token=form).acquire()
+            self.assertEqual((term.fence, term.detach()), (first.fence, token))
+        self.assertRaisesRegex(TypeError, "the token is NoneType", self.one.resume, "py:forms", token=None)
+
+    def test_a_detached_lock_outlives_its_block_and_its_client(self) -> None:
+        with self.one.lock("py:detached", fence=True) as first:
             token = first.detach()
             self.assertRaisesRegex(Lost, "was detached", first.detach)
         first.release()

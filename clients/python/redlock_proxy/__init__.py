@@ -100,11 +100,12 @@ class Client:
         return FencedLock(self, request) if fence else Lock(self, request)
 
     def resume(
-        self, *keys: str, token: str, ttl: float | timedelta = 30, hold_at_most: float | timedelta | None = None
+        self, *keys: str, token: str | bytes, ttl: float | timedelta = 30, hold_at_most: float | timedelta | None = None
     ) -> Lock:
         """Like `lock`, but takes up a lock with a token from `Term.detach` or `redlock-proxy lock`.
 
-        Entering raises Lost unless the token holds all `keys`. An outage is retried for 5 s, and releases nothing.
+        Entering raises Lost unless the token holds all `keys`. An outage is retried for 5 s. A failure or a
+        cancellation releases nothing.
         """
         token, fence = parse_token(token)
         request = Request(keys, seconds(ttl), 0, mode_of(token, fence), "", seconds(hold_at_most), token, fence)

@@ -10,14 +10,25 @@ from ._line import Words
 from ._proxies import Claim, Proxies, is_transient
 from ._request import BALANCER_DELAY, Grant, Request
 
+PROBE_TTL_MS = 5_000
+"""A refused extension still extends the keys that the token does hold, so several keys get this ttl first."""
+
 
 def format_token(token: str, fence: int | None) -> str:
     return token if fence is None else f"{token}\n{fence}"
 
 
-def parse_token(text: str) -> tuple[str, int | None]:
-    token, _, fence = text.rstrip().rpartition("\n")
-    return (token.rstrip(), int(fence)) if token and fence.isdecimal() else (text.rstrip(), None)
+def parse_token(text: str | bytes) -> tuple[str, int | None]:
+    if isinstance(text, bytes):
+        text = text.decode()
+    if not isinstance(text, str):
+        raise TypeError(f"the token is {type(text).__name__}, and must be the str that `detach` returned, or its bytes")
+
+    match text.rsplit(maxsplit=1):
+        case [token, fence] if fence.isdecimal():
+            return token, int(fence)
+        case _:
+            return text.rstrip(), None
 
 
 def mode_of(token: str, fence: int | None) -> Words:
@@ -36,11 +47,15 @@ async def resume(proxies: Proxies, request: Request, token: str) -> Grant | None
     give_up = now() + BALANCER_DELAY
     # The remaining validity is unknown, and WITHIN could revive a lock that has ended.
     words = request.command("EXTEND", token, request.ttl_ms)
+    probe = request.command("EXTEND", token, min(request.ttl_ms, PROBE_TTL_MS))
+    claim = Claim(request.keys, token)
     failures = 0
     while True:
-        sent = now()
         try:
-            validity = await proxies.ask(*words, claim=Claim(request.keys, token))
+            if len(request.keys) > 1 and await proxies.ask(*probe, claim=claim) is None:
+                return None
+            sent = now()
+            validity = await proxies.ask(*words, claim=claim)
             if validity is None:
                 return None
             if now() < (until := sent + validity / 1000):

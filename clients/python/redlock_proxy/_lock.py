@@ -6,6 +6,7 @@ import inspect
 import sys
 import threading
 from collections.abc import Callable, Coroutine
+from contextlib import AsyncContextDecorator, ContextDecorator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from types import FrameType
@@ -31,26 +32,23 @@ class Block:
     """The task or thread that has entered it."""
     frame: FrameType | None
     """The frame of the `with` statement, until the block is left."""
-    sharers: set[Block]
-    """The open blocks of the term."""
     guard: object = None
     """Closes the block if its `with` statement ends without having done so."""
 
     def open(self) -> Term:
         assert self.lock
-        self.sharers.add(self)
-        self.term.check()
+        self.term._blocks.add(id(self))
         self.lock._open[self] = None
         # The blocks of other runners stay, since asgiref copies a thread's context back to the task that awaits it.
         _entered.set((*[block for block in _entered.get() if block.frame], self))
-        return self.term
+        return self.term._deliver()
 
     def close(self) -> Outcome[None]:
         """Ends the term unless another block needs it. A second call completes one that was interrupted."""
         if lock := self.lock:
             lock._open.pop(self, None)
-        self.sharers.discard(self)
-        released = DONE if self.sharers else self.term._end()
+        self.term._blocks.discard(id(self))
+        released = DONE if self.term._blocks else self.term._end()
         self.frame = self.guard = self.lock = None
         return released
 
@@ -89,6 +87,27 @@ async def _await_release(released: Outcome[None], lost: Lost | None) -> None:
         raise lost
 
 
+def _deferred_body_error(kind: str) -> TypeError:
+    remedy = "use a `with` block inside it"
+    if kind == "coroutine":
+        remedy = f"put the lock directly on the `async def`, below its other decorators, or {remedy}"
+    return TypeError(f"this {kind} would run after the call has returned, without the lock: {remedy}")
+
+
+def _require_finished[R](result: R) -> R:
+    """Rejects the result of a decorated call if its work is still to run. Not every callable shows that beforehand."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise _deferred_body_error("coroutine")
+    if inspect.isgenerator(result):
+        result.close()
+        raise _deferred_body_error("generator")
+    # `contextmanager` and `asynccontextmanager` hide their generators in these classes.
+    if inspect.isasyncgen(result) or isinstance(result, ContextDecorator | AsyncContextDecorator):
+        raise _deferred_body_error("generator")
+    return result
+
+
 class Lock:
     """Entering raises NotAcquired after the wait, and leaving raises Lost if the lock ended early."""
 
@@ -105,8 +124,7 @@ class Lock:
         term = self._new_term()
         try:
             term._begin().result()
-            term.check()
-            return term
+            return term._deliver()
         except BaseException as error:
             term._end()
             term._add_cause(error)
@@ -117,8 +135,7 @@ class Lock:
         term = self._new_term()
         try:
             await term._begin().result_async()
-            term.check()
-            return term
+            return term._deliver()
         except BaseException as error:
             term._end()
             term._add_cause(error)
@@ -126,18 +143,22 @@ class Lock:
 
     def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorates a `def` or an `async def`, so that each call runs in a block of this lock."""
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError("a generator runs after its call has returned: use a `with` block inside it")
+        is_async = inspect.iscoroutinefunction(function)
+        for layer in function, inspect.unwrap(function):
+            if inspect.isgeneratorfunction(layer) or inspect.isasyncgenfunction(layer):
+                raise _deferred_body_error("generator")
+            if inspect.iscoroutinefunction(layer) and not is_async:
+                raise _deferred_body_error("coroutine")
 
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             with self:
-                return function(*args, **kwargs)
+                return _require_finished(function(*args, **kwargs))
 
         async def locked_async(*args: P.args, **kwargs: P.kwargs) -> Any:
             async with self:
-                return await cast(Any, function(*args, **kwargs))
+                return _require_finished(await cast(Any, function(*args, **kwargs)))
 
-        wrapper: Any = locked_async if inspect.iscoroutinefunction(function) else locked
+        wrapper: Any = locked_async if is_async else locked
         return functools.wraps(function)(wrapper)
 
     def __enter__(self) -> Term:
@@ -183,8 +204,8 @@ class Lock:
         return self._client._new_term(self._term_type, self._request)
 
     def _new_block(self, frame: FrameType) -> Block:
-        term, sharers = (outer.term, outer.sharers) if (outer := self._outer_block()) else (self._new_term(), set())
-        block = Block(self, term, _runner(), frame, sharers)
+        term = outer.term if (outer := self._outer_block()) else self._new_term()
+        block = Block(self, term, _runner(), frame)
         pair(block)
         return block
 

@@ -42,6 +42,8 @@ class Request:
     """The fencing token that came with it."""
 
     def __post_init__(self) -> None:
+        if any(map(callable, self.keys)):
+            raise TypeError('a key must be a string, not a callable. As a decorator, write `@locks.lock("key")`')
         if not math.isfinite(self.ttl):
             raise ValueError("a lock needs a finite ttl")
         if not self.hold_at_most > 0:

@@ -51,6 +51,9 @@ class Term:
         self._last_error: redis.RedisError | None = None
         self._is_released = False
         self._is_detached = False
+        self._is_delivered = False
+        # The ids of its open blocks. The package's loop keeps a term alive, and must not keep their frames.
+        self._blocks: set[int] = set()
         self._awaits_release = False
         self._running: asyncio.Task[None] | None = None
         self._granted: Outcome[None] = Outcome()
@@ -109,8 +112,13 @@ class Term:
         """Stops the renewals without a release, and returns the token for `Client.resume` or `redlock-proxy unlock`.
 
         The lock lasts for its remaining validity. This term ends, and leaving its block does nothing. Raises Lost if it
-        had ended before. It does not block.
+        had ended before, and RuntimeError in nested blocks. It does not block.
         """
+        if len(self._blocks) > 1:
+            raise RuntimeError(
+                f"another block still needs the lock on {self._request.name}: detach it in the outermost block"
+            )
+
         try:
             self.check()
             self._is_detached = True
@@ -131,6 +139,12 @@ class Term:
         if not self._granted.is_set and not self._proxies.call(self._start):
             raise redis.ConnectionError("the client was closed")
         return self._granted
+
+    def _deliver(self) -> Term:
+        """The last step before the caller gets the term."""
+        self.check()
+        self._is_delivered = True
+        return self
 
     def _add_cause(self, error: BaseException) -> None:
         """Tells a caller whose wait was cancelled or interrupted why it took so long."""
@@ -173,7 +187,9 @@ class Term:
 
     async def _give_back(self, running: asyncio.Task[None], until: float) -> None:
         await asyncio.wait([running])
-        if not self._token or self._is_detached:
+        # A caller whose `resume` was cancelled still has the token, and may try again.
+        is_unclaimed = self._request.token is not None and not self._is_delivered
+        if not self._token or self._is_detached or is_unclaimed:
             return
 
         released = await release(self._proxies, self._request, self._token)
