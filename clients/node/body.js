@@ -18,6 +18,7 @@ class Body {
     this.term = term;
     this.request = request;
     this.outer = outer;
+    term.addBody();
   }
 
   /**
@@ -31,6 +32,7 @@ class Body {
       return await work(this.term);
     } finally {
       this.#hasReturned = true;
+      this.term.removeBody();
       await this.#joined;
     }
   }

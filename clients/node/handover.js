@@ -6,6 +6,9 @@ const { now } = require('./line.js');
 const { isTransient } = require('./proxies.js');
 const { BALANCER_DELAY } = require('./request.js');
 
+/** A refused extension still extends the keys that the token does hold, so several keys get this ttl first. */
+const PROBE_TTL = 5_000;
+
 /**
  * @param {string} token
  * @param {number} [fence]
@@ -14,7 +17,10 @@ const formatToken = (token, fence) => (fence === undefined ? token : `${token}\n
 
 /** @param {string} text */
 function parseToken(text) {
-  const fenced = /^(.*)\n(\d+)$/s.exec(text.trimEnd());
+  if (typeof text !== 'string') {
+    throw new TypeError(`the token is ${text === null ? 'null' : typeof text}, and must be the string that \`detach\` returned`);
+  }
+  const fenced = /^(.*)\s(\d+)$/s.exec(text.trimEnd());
   return fenced ? { token: fenced[1].trimEnd(), fence: Number(fenced[2]) } : { token: text.trimEnd() };
 }
 
@@ -30,11 +36,14 @@ async function resume(proxies, request, text) {
   const owner = token.replace(/:?[^:]*$/, '');
   // The remaining validity is unknown, and WITHIN could revive a lock that has ended.
   const words = request.command('EXTEND', token, request.ttl);
+  const probe = request.command('EXTEND', token, Math.min(request.ttl, PROBE_TTL));
+  const claim = { keys: request.keys, holder: token };
   for (let giveUp = now() + BALANCER_DELAY, failures = 0; ; await proxies.pause(failures++, proxies.closing)) {
     proxies.closing.throwIfAborted();
-    const sent = now();
     try {
-      const validity = await proxies.ask(words, { keys: request.keys, holder: token });
+      if (request.keys.length > 1 && (await proxies.ask(probe, claim)) === null) return undefined;
+      const sent = now();
+      const validity = await proxies.ask(words, claim);
       if (validity === null) return undefined;
       const until = sent + Number(validity);
       if (now() < until) return { owner, token, sent, until, fence };

@@ -128,7 +128,8 @@ class Client {
       if (outer.request.mode.join() !== request.mode.join()) {
         throw new Error('the caller already holds the lock with other options');
       }
-      return await outer.join(() => run(new Body(outer.term, request, outer)));
+      const body = new Body(outer.term, request, outer);
+      return await outer.join(() => run(body));
     }
 
     const term = await this.#acquire(request);

@@ -31,6 +31,9 @@ function lossError(message, cause) {
 class Term {
   broken = false;
   #isDetached = false;
+  #hasThrownLoss = false;
+  /** The callbacks that run under this term, or wait for their turn. */
+  #bodies = 0;
   /** @type {AbortController | undefined} */
   #controller;
   /** @type {LockLostError | undefined} */
@@ -79,7 +82,9 @@ class Term {
   }
 
   throwIfEnded() {
-    if (!this.#isHeld()) throw this.#loss;
+    if (this.#isHeld()) return;
+    this.#hasThrownLoss = true;
+    throw this.#loss;
   }
 
   /** A callback that has detached its lock has not lost it. */
@@ -98,11 +103,23 @@ class Term {
     if (wasLost) throw this.#loss;
   }
 
-  [Symbol.asyncDispose]() {
-    return this.release();
+  /** If the block is ending with the loss, a second throw would turn that into a SuppressedError. */
+  async [Symbol.asyncDispose]() {
+    await (this.#hasThrownLoss ? this.end() : this.release());
+  }
+
+  addBody() {
+    this.#bodies++;
+  }
+
+  removeBody() {
+    this.#bodies--;
   }
 
   detach() {
+    if (this.#bodies > 1) {
+      throw new Error(`another callback still needs the lock on ${this.#request.keys.join(', ')}: detach it in the outermost one`);
+    }
     if (!this.#isHeld()) {
       void this.end();
       throw this.#loss;

@@ -61,11 +61,15 @@ test('`await using` releases a lock, and reports its loss', async () => {
   }, /the work has failed/);
   assert.equal(await other.leader('js:using'), null);
 
-  await assert.rejects(async () => {
-    await using lock = await one.acquire('js:using', { ttl: 60_000, holdAtMost: 100 });
-    await once(lock.signal, 'abort');
-    assert.throws(() => lock.signal.throwIfAborted(), /may be held/);
-  }, LockLostError);
+  for (const checks of [false, true]) {
+    const work = async () => {
+      await using lock = await one.acquire('js:using', { ttl: 60_000, holdAtMost: 100 });
+      await once(lock.signal, 'abort');
+      if (checks) lock.signal.throwIfAborted();
+    };
+    await assert.rejects(work, { name: 'LockLostError', message: /may be held/ });
+    await assertFree('js:using');
+  }
   assert.throws(() => one.acquire('js:using', { holdAtMost: 0 }), RangeError);
 });
 
@@ -81,6 +85,35 @@ test('a detached lock outlives its client, and a lost one cannot be detached', a
   await once(second.signal, 'abort');
   assert.throws(() => second.detach(), /may be held/);
   await assertFree('js:detached');
+});
+
+test('a lock that callbacks share cannot be detached', async () => {
+  const refuses = (lock) => assert.throws(() => lock.detach(), /outermost/);
+  await one.lock('js:sharers', async (outer) => {
+    const nested = one.lock('js:sharers', refuses, { reentrant: true });
+    refuses(outer);
+    await nested;
+    outer.detach();
+  });
+});
+
+test('a refused resume does not give its ttl to some keys', async (context) => {
+  const operator = new Redis(process.env.PROXIES.split(',')[0]);
+  context.after(() => operator.disconnect());
+  const token = (await one.acquire('js:some', { ttl: 60_000 })).detach();
+  await assert.rejects(one.resume(['js:some', 'js:rest'], token, { ttl: 3_600_000 }), LockLostError);
+  const fields = await operator.call('RINSPECT', 'js:some');
+  assert.ok(fields[fields.indexOf('ttl') + 1] <= 60_000, String(fields));
+});
+
+test('a token is a string, with any whitespace before its fence', async () => {
+  const token = (await one.acquire('js:forms', { fence: true })).detach();
+  for (const space of [' ', '\t', ' \r\n ']) {
+    assert.equal((await one.resume('js:forms', token.replace('\n', space))).detach(), token);
+  }
+  for (const wrong of [undefined, null, 7, Buffer.from(token)]) {
+    await assert.rejects(one.resume('js:forms', wrong), { name: 'TypeError', message: /must be the string/ });
+  }
 });
 
 /** Returns a body that fails if it runs beside another one. */

@@ -51,12 +51,13 @@ export interface Releasable {
 export interface Detachable {
   /**
    * Stops the renewals without a release, and returns the token for `resume` or `redlock-proxy unlock`. The lock lasts for its
-   * remaining validity. `signal` aborts, and a later release does nothing. Throws a LockLostError if the lock has ended.
+   * remaining validity. `signal` aborts, and a later release does nothing. Throws a LockLostError if the lock has ended,
+   * and an Error while nested calls share it.
    */
   detach(): string;
 }
 
-/** A lock outside a callback. `await using` releases it. */
+/** A lock outside a callback. `await using` releases it, and throws a loss unless `signal.throwIfAborted()` already has. */
 export type Acquired<L = Lock> = L & Releasable & Detachable & AsyncDisposable;
 
 export type Work<T, L = Lock> = (lock: L) => T | Promise<T>;
