@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -63,6 +64,56 @@ func TestModes(t *testing.T) {
 	}
 	if client.Hold(context.Background(), redlock.Lock{}, nothing) == nil {
 		t.Fatal("a lock without keys was granted")
+	}
+}
+
+func detached(t *testing.T, client *redlock.Client, lock redlock.Lock) string {
+	t.Helper()
+	term, err := client.Acquire(t.Context(), lock)
+	expect(t, err, nil)
+	token, err := term.Detach()
+	expect(t, err, nil)
+	return token
+}
+
+func TestNegativeLimitIsRejected(t *testing.T) {
+	client := connect(t)
+	token := detached(t, client, redlock.Lock{Keys: []string{"go:negative"}})
+	lock := redlock.Lock{Keys: []string{"go:negative"}, Wait: redlock.NoWait, HoldAtMost: -time.Second}
+	_, resumed := client.Resume(t.Context(), lock, token)
+	for _, err := range []error{resumed, client.Hold(t.Context(), lock, nothing)} {
+		if !strings.Contains(fmt.Sprint(err), "HoldAtMost") {
+			t.Fatalf("got %v", err)
+		}
+	}
+}
+
+func TestAnyWhitespaceMayPrecedeTheFence(t *testing.T) {
+	client, lock := connect(t), redlock.Lock{Keys: []string{"go:forms"}, Fence: true}
+	token := detached(t, client, lock)
+	for _, space := range []string{" ", "\t", " \r\n "} {
+		term, err := client.Resume(t.Context(), lock, strings.ReplaceAll(token, "\n", space))
+		expect(t, err, nil)
+		if again, err := term.Detach(); again != token {
+			t.Fatalf("%q has become %q: %v", token, again, err)
+		}
+	}
+}
+
+func TestRefusedResumeDoesNotGiveItsTTLToSomeKeys(t *testing.T) {
+	client := connect(t)
+	token := detached(t, client, redlock.Lock{Keys: []string{"go:some"}, TTL: time.Minute})
+	_, err := client.Resume(t.Context(), redlock.Lock{Keys: []string{"go:some", "go:rest"}, TTL: time.Hour}, token)
+	expect(t, err, redlock.ErrLost)
+
+	options, err := redis.ParseURL(strings.Split(os.Getenv("PROXIES"), ",")[0] + "?protocol=2")
+	expect(t, err, nil)
+	operator := redis.NewClient(options)
+	defer operator.Close()
+	fields, err := operator.Do(t.Context(), "RINSPECT", "go:some").Slice()
+	expect(t, err, nil)
+	if ttl := fields[slices.Index(fields, "ttl")+1].(int64); ttl > time.Minute.Milliseconds() {
+		t.Fatalf("the ttl is %d ms", ttl)
 	}
 }
 

@@ -11,6 +11,9 @@ import (
 	"unicode"
 )
 
+// A refused extension still extends the keys that the token does hold, so several keys get this ttl first.
+const probeTTL = 5 * time.Second
+
 var (
 	errNotHeld = fmt.Errorf("%w: this token does not hold the lock: it was released or has expired, or the token is wrong", ErrLost)
 	errTooLate = errors.New("redlock: the extension came too late: raise the ttl")
@@ -39,6 +42,9 @@ func (t *Term) Detach() (string, error) {
 // Only Keys, TTL and HoldAtMost apply: the token decides the mode. An outage is retried for 5 s. A failure releases
 // nothing.
 func (c *Client) Resume(ctx context.Context, lock Lock, token string) (*Term, error) {
+	if lock.HoldAtMost < 0 {
+		return nil, errNegativeLimit
+	}
 	lock.TTL = cmp.Or(lock.TTL, defaultTTL)
 	granted := parseToken(token)
 	for began, failures := time.Now(), 0; c.closing.Err() == nil; failures++ {
@@ -58,6 +64,13 @@ func (c *Client) Resume(ctx context.Context, lock Lock, token string) (*Term, er
 
 // confirm extends the lock, and records its validity in granted.
 func (c *Client) confirm(ctx context.Context, lock Lock, granted *grant) error {
+	if len(lock.Keys) > 1 {
+		probe := lock.command("EXTEND", granted.token, min(lock.TTL, probeTTL).Milliseconds())
+		if reply, _, err := c.ask(ctx, claim{lock.Keys, granted.token}, probe...); err != nil || reply == nil {
+			return cmp.Or(err, errNotHeld)
+		}
+	}
+
 	// The remaining validity is unknown, and WITHIN could revive a lock that has ended.
 	words := lock.command("EXTEND", granted.token, lock.TTL.Milliseconds())
 	granted.sent = time.Now()
@@ -77,9 +90,9 @@ func (c *Client) confirm(ctx context.Context, lock Lock, granted *grant) error {
 // parseToken returns a grant that has no validity yet.
 func parseToken(text string) *grant {
 	granted, token := &grant{}, strings.TrimRightFunc(text, unicode.IsSpace)
-	if before, last, ok := strings.CutLast(token, "\n"); ok {
-		if fence, err := strconv.ParseInt(last, 10, 64); err == nil {
-			token, granted.fence = strings.TrimRightFunc(before, unicode.IsSpace), fence
+	if space := strings.LastIndexFunc(token, unicode.IsSpace); space >= 0 {
+		if fence, err := strconv.ParseInt(strings.TrimSpace(token[space:]), 10, 64); err == nil {
+			token, granted.fence = strings.TrimRightFunc(token[:space], unicode.IsSpace), fence
 		}
 	}
 	if owner, _, ok := strings.CutLast(token, ":"); ok {

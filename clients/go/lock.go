@@ -16,7 +16,8 @@ var (
 	// wrapped together with their last error, so compare with [errors.Is].
 	ErrLost = errors.New("redlock: the lock has ended")
 
-	errAtLimit = fmt.Errorf("%w: it has reached the time for which it may be held", ErrLost)
+	errAtLimit       = fmt.Errorf("%w: it has reached the time for which it may be held", ErrLost)
+	errNegativeLimit = errors.New("redlock: HoldAtMost must be above 0, or 0 for no limit")
 )
 
 const defaultTTL = 30 * time.Second
@@ -33,7 +34,7 @@ type Lock struct {
 	// Wait limits the time to wait for the lock: the call returns within 2 s of its end. By default only the context does.
 	Wait time.Duration
 	// HoldAtMost protects against work that hangs: this long after the grant, the term is lost and its renewals stop.
-	// Unless it is released, the lock then expires within its TTL. The default is no limit.
+	// Unless it is released, the lock then expires within its TTL. The default is no limit, and a negative one is an error.
 	HoldAtMost    time.Duration
 	Fence, Shared bool
 	Permits       int
@@ -66,6 +67,9 @@ func (c *Client) hold(ctx context.Context, lock Lock, label string, work func(*T
 }
 
 func (c *Client) begin(waiting, working context.Context, lock Lock, label string) (*Term, error) {
+	if lock.HoldAtMost < 0 {
+		return nil, errNegativeLimit
+	}
 	lock.TTL = cmp.Or(lock.TTL, defaultTTL)
 	granted, err := c.acquire(waiting, lock, label)
 	if err != nil {
