@@ -66,6 +66,32 @@ final class ClientTest {
   }
 
   @Test
+  void aDetachedLockHasItsFullTtlDespiteALimit() throws Exception {
+    var request = Rig.lasting("capped").ttl(Duration.ofHours(1)).holdAtMost(Rig.PATIENCE);
+    locks.acquire(request).detach();
+    assertTrue(ttlOf("capped").compareTo(Duration.ofMinutes(30)) > 0);
+  }
+
+  @Test
+  void aRefusedResumeDoesNotGiveItsTtlToSomeKeys() throws Exception {
+    String token = locks.acquire(Rig.lasting("some").ttl(Duration.ofMinutes(1))).detach();
+    var both = LockRequest.of("some", "rest").ttl(Duration.ofHours(1));
+    assertThrows(LockLostException.class, () -> locks.resume(both, token));
+    assertTrue(ttlOf("some").compareTo(Duration.ofMinutes(1)) <= 0);
+  }
+
+  @Test
+  void aTokenIsNotNullAndHasAnyWhitespaceBeforeItsFence() throws Exception {
+    var request = Rig.lasting("forms").fenced();
+    String token = locks.acquire(request).detach();
+    for (String space : List.of(" ", "\t", " \r\n ")) {
+      assertEquals(token, locks.resume(request, token.replace("\n", space)).detach());
+    }
+    var error = assertThrows(NullPointerException.class, () -> locks.resume(request, null));
+    assertTrue(error.getMessage().startsWith("the token is null"));
+  }
+
+  @Test
   void followersSeeEachLeader() throws Exception {
     long fence = 0;
     for (String value : List.of("höst:1#a", "x".repeat(183))) {
@@ -376,6 +402,11 @@ final class ClientTest {
       client.acquire(LockRequest.of("left").ttl(Rig.SHORT_TTL)).closeAfter(Duration.ofDays(32));
     }
     Rig.assertHeld(locks, "left", Rig.BEYOND_TTL);
+  }
+
+  private static Duration ttlOf(String key) {
+    List<Object> fields = Raw.RINSPECT.call(operator, key);
+    return Duration.ofMillis((Long) fields.get(fields.indexOf("ttl") + 1));
   }
 
   private static void takeOver(String key, Term term) {

@@ -1,6 +1,9 @@
 package redlock.proxy;
 
+import static java.util.concurrent.TimeUnit.SECONDS;
+
 import java.util.List;
+import java.util.Objects;
 import java.util.OptionalLong;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
@@ -15,9 +18,12 @@ import redlock.proxy.RequestException.Kind;
  * line with the fencing token if there is one.
  */
 record Handover(String token, OptionalLong fence) {
-  private static final Pattern FENCED = Pattern.compile("(.*)\n(\\d{1,18})", Pattern.DOTALL);
+  private static final Pattern FENCED =
+      Pattern.compile("(.*)\\p{javaWhitespace}(\\d{1,18})", Pattern.DOTALL);
+  private static final long PROBE_TTL_NANOS = SECONDS.toNanos(5);
 
   static Handover parse(String text) {
+    Objects.requireNonNull(text, "the token is null, and must be the string that detach returned");
     Matcher fenced = FENCED.matcher(text.stripTrailing());
     if (!fenced.matches()) {
       return new Handover(text.stripTrailing(), OptionalLong.empty());
@@ -38,7 +44,7 @@ record Handover(String token, OptionalLong fence) {
 
     long deadline = Time.now() + Acquisition.BALANCER_DELAY_NANOS;
     Supplier<CompletableFuture<Reply>> attempts =
-        () -> proxies.retry(deadline, proxy -> extend(proxies, proxy, request));
+        () -> proxies.retry(deadline, proxy -> confirm(proxies, proxy, request));
     Reply reply;
     try {
       reply = cleanup.track(attempts).get();
@@ -55,9 +61,22 @@ record Handover(String token, OptionalLong fence) {
     return new Term(Lease.start(proxies, cleanup, request, grant), owner, fence);
   }
 
-  private CompletableFuture<Reply> extend(Proxies proxies, int proxy, LockRequest request) {
+  private CompletableFuture<Reply> confirm(Proxies proxies, int proxy, LockRequest request) {
+    long ttlNanos = request.firstTtlNanos();
+    if (request.keys.size() == 1) {
+      return extend(proxies, proxy, request, ttlNanos);
+    }
+
+    // A refused extension still extends the keys that the token does hold, so a short one is first.
+    var probe = extend(proxies, proxy, request, Math.min(ttlNanos, PROBE_TTL_NANOS));
+    return probe.thenCompose(
+        reply -> reply.isNull() ? probe : extend(proxies, proxy, request, ttlNanos));
+  }
+
+  private CompletableFuture<Reply> extend(
+      Proxies proxies, int proxy, LockRequest request, long ttlNanos) {
     // The remaining validity is unknown, and WITHIN could revive a lock that has ended.
-    Supplier<Command> command = () -> Command.extend(request, token, request.firstTtlNanos());
+    Supplier<Command> command = () -> Command.extend(request, token, ttlNanos);
     return proxies
         .send(proxy, Lane.KEEPING, new Claim(request.keys, token), command, Proxies.TIMEOUT_NANOS)
         .thenCompose(Handover::requireValid);

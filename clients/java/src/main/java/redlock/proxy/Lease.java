@@ -171,6 +171,11 @@ final class Lease {
     return limitTo(nanos);
   }
 
+  /** Returns whether the limit is so near that extensions get less than the request's ttl. */
+  synchronized boolean isTtlCapped() {
+    return LockRequest.ttlCovering(Time.until(limitAt)) < request.ttlNanos;
+  }
+
   /** Stops renewing without a release. Returns the token, unless the lease has ended before. */
   Optional<String> detach() {
     if (remainingNanos() == 0 || !finish(End.DETACHED)) {

@@ -114,11 +114,19 @@ public final class Term implements AutoCloseable {
    * {@code redlock-proxy unlock}. The lock lasts for its remaining {@linkplain #validity validity}.
    * The term ends without a call of {@link #onLost}'s callbacks, and closing it does nothing.
    *
+   * <p>If the {@linkplain LockRequest#holdAtMost limit} is less than a ttl away, this first waits
+   * up to 2 s for a renewal with the full ttl.
+   *
    * @throws LockLostException if the term has ended
    */
   public String detach() {
     if (isClosed.getAndSet(true)) {
       throw new LockLostException("the term has been closed or detached");
+    }
+
+    // The limit is this holder's, and must not cut the time that the next one has to resume.
+    if (lease.isTtlCapped()) {
+      Time.awaitUninterruptibly(lease.limitTo(Time.FOREVER), Proxies.TIMEOUT_NANOS);
     }
 
     Optional<String> token = lease.detach();
