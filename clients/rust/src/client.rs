@@ -81,7 +81,7 @@ impl Client {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves the lock held. If it has just been confirmed, that is like dropping the term.
+    /// Dropping the future leaves the lock held.
     pub async fn resume(&self, lock: Lock, token: &str) -> Result<Term, Error> {
         self.begin(lock.wait(Duration::ZERO), Origin::Token(token.to_owned())).await
     }

@@ -74,17 +74,21 @@ pub(crate) fn spawn(
     let (dismiss, signal) = oneshot::channel();
     let (report, outcome) = oneshot::channel();
     let task = Task { client: client.clone(), lock, dismissal: Dismissal { signal, cleanup: None } };
+    // A caller that gives up on a resumption still has the token, and may try again.
+    let is_detached = matches!(origin, Origin::Token(_));
     let task = match origin {
         Origin::Request { owner_prefix } => runtime.handle.spawn(task.acquire(owner_prefix, report)),
         Origin::Token(token) => runtime.handle.spawn(task.resume(token, report)),
     };
-    (Handle { client: client.clone(), dismiss: Some(dismiss), task }, outcome)
+    (Handle { client: client.clone(), dismiss: Some(dismiss), task, is_detached }, outcome)
 }
 
 pub(crate) struct Handle {
     client: Client,
     dismiss: Option<oneshot::Sender<Cleanup>>,
     task: JoinHandle<Result<(), Error>>,
+    /// Whether a drop dismisses the task without a cleanup, so that it leaves the lock held.
+    pub(crate) is_detached: bool,
 }
 
 impl Handle {
@@ -98,11 +102,6 @@ impl Handle {
         }
     }
 
-    /// Dismisses the task without a cleanup, so that it leaves the lock held.
-    pub(crate) fn detach(mut self) {
-        self.dismiss = None;
-    }
-
     fn dismiss(&mut self) {
         // The cleanup begins here, and not when the task wakes, so that an immediate flush waits for it.
         if let Some(dismiss) = self.dismiss.take() {
@@ -113,7 +112,9 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.dismiss();
+        if !self.is_detached {
+            self.dismiss();
+        }
     }
 }
 
@@ -166,15 +167,15 @@ impl Task {
 
     async fn resume(self, token: String, report: oneshot::Sender<Outcome>) -> Result<(), Error> {
         match handover::resume(&self.client.pool, &self.lock, &token).await {
-            // A caller that has given up still has the token, and may try again.
-            Ok(_) if self.dismissal.has_arrived() => {}
             Ok(held) => {
                 let owner = handover::owner_in(held.token()).to_owned();
-                return self.hold(held, owner, report).await;
+                self.hold(held, owner, report).await
             }
-            Err(error) => _ = report.send(Err(error)),
+            Err(error) => {
+                let _ = report.send(Err(error));
+                Ok(())
+            }
         }
-        Ok(())
     }
 
     /// Reports the grant, and keeps the lock until the dismissal. Fails if the release finds the lock broken.

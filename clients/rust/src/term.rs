@@ -21,7 +21,8 @@ pub struct Term {
 }
 
 impl Term {
-    pub(crate) fn new(task: task::Handle, granted: Granted) -> Self {
+    pub(crate) fn new(mut task: task::Handle, granted: Granted) -> Self {
+        task.is_detached = false;
         Self { task, granted }
     }
 
@@ -84,9 +85,9 @@ impl Term {
     /// `redlock-proxy unlock`. The lock lasts for its remaining [validity](Self::validity).
     ///
     /// Fails like [`release`](Self::release) if the lock has ended.
-    pub fn detach(self) -> Result<String, Error> {
+    pub fn detach(mut self) -> Result<String, Error> {
         self.check()?;
-        self.task.detach();
+        self.task.is_detached = true;
         Ok(handover::format(&self.granted.token, self.granted.fence))
     }
 
