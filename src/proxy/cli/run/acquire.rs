@@ -159,6 +159,10 @@ impl<F: Fn(String)> Strategy<Link> for ProbedWait<'_, F> {
 
     async fn start_waiting(&mut self, client: &mut LockClient, error: Option<&RequestError>) {
         self.max_wait = self.request.max_wait();
+        if !self.request.names_holder {
+            return;
+        }
+
         let reason = match error {
             Some(error) => error.to_string(),
             None => refusal(client, self.request).await,

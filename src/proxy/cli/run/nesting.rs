@@ -117,7 +117,6 @@ pub(super) async fn enter(
     kept: &mut KeptLock,
     notify: impl Fn(String),
 ) -> Result<(), Failure> {
-    let on_wait = |text| _ = request.names_holder.then(|| notify(text));
     // The lock is the job's already, so it is skipped for a sibling only if the user has limited the wait.
     let wait = request.options.wait.or(Some(RUN_TURN_WAIT));
     let turn_options = RequestArgs { wait, fence: false, ..request.options.clone() };
@@ -127,7 +126,7 @@ pub(super) async fn enter(
         let request = if depth == 0 { *request } else { Request { key: &key, options: &turn_options, ..*request } };
         let Some(joined) = kept.renew_during(join(client, &request, inherits_permit)).await? else {
             let taken = tokio::select! {
-                taken = kept.renew_during(take(client, &request, on_wait)) => taken?,
+                taken = kept.renew_during(take(client, &request, &notify)) => taken?,
                 never = explain_long_turn(&key, &notify), if depth > 0 => never,
             };
             kept.add_own(taken);
