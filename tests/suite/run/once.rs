@@ -86,7 +86,7 @@ async fn one_waiter_takes_over_from_a_job_that_fails() {
 
 /// Stores that a period of the job began this long ago.
 async fn began_ago(proxy: &Proxy, key: &str, ago: Duration) {
-    let owner = format!("period={:.3},phase=kept", jiff::Timestamp::now() - ago);
+    let owner = format!("period={:.3},late=0", jiff::Timestamp::now() - ago);
     proxy.command(&["RLOCK", &format!("{key}#last"), "3600000", "OWNER", &owner]).await.items();
 }
 

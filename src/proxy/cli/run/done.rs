@@ -56,7 +56,7 @@ pub(super) struct DueJob<'a> {
     began: Moment,
     /// The period of `--once-per`.
     period: Option<Period>,
-    /// With `--permits`, the owner of the record that the job takes before it starts, since other jobs check theirs meanwhile.
+    /// With several permits, the owner of the record that the job takes before it starts, since other jobs check theirs meanwhile.
     reservation: Option<String>,
 }
 
@@ -75,7 +75,7 @@ impl<'a> DueJob<'a> {
         label.truncate(label.floor_char_boundary(LABEL_BYTES));
         let lock = run.request.lock(&name(&run.key));
         let reserved = |_| reason::owner_with(&label, &format!("started at {}", Timestamp::now()));
-        let reservation = run.request.permits.map(reserved);
+        let reservation = run.request.permits.filter(|permits| *permits > 1).map(reserved);
         let mut job = Self { run, lock, longest, label, began: now(), period: None, reservation };
 
         let waits = run.hold.is_some() && run.request.waits();
@@ -145,17 +145,18 @@ impl<'a> DueJob<'a> {
     /// Records that the job has ended with `end`. The error is the message for the user.
     pub(super) async fn record(&self, client: &mut LockClient, end: RunEnd) -> Result<(), String> {
         let has_succeeded = end == RunEnd::Status(0);
+        if let Some(owner) = &self.reservation {
+            let until = self.began.after(self.run.hold_for(end));
+            let shortened = if has_succeeded { Ok(()) } else { self.shorten(client, owner, until).await };
+            return shortened.map_err(|failure| format!("the whole --hold remains: {}", failure.into_text()));
+        }
+
         let until = match self.period.zip(self.run.once_per) {
             _ if end == LOST => return Ok(()),
             Some((period, length)) if has_succeeded => now().after(period.time_left(length)),
             Some(_) => return Ok(()),
             None => self.began.after(self.run.hold_for(end)),
         };
-
-        if let Some(owner) = &self.reservation {
-            let shortened = if has_succeeded { Ok(()) } else { self.shorten(client, owner, until).await };
-            return shortened.map_err(|failure| format!("the whole --hold remains: {}", failure.into_text()));
-        }
 
         let ended = Timestamp::now();
         let outcome = if has_succeeded { "succeeded" } else { "failed" };

@@ -41,12 +41,11 @@ pub struct InspectArgs {
 pub(in crate::cli) fn inspect(InspectArgs { key, source }: &InspectArgs) -> ExitCode {
     Step::new("inspect", key, source, false, HELD_STATUS).run(async |client| {
         let held = holder::read(client, key).await?;
-        if held.is_none() && is_young(client).await {
-            return Err(Failure::Unavailable(format!("cannot tell whether a long lock is held: {YOUNG}")));
-        }
-
+        let is_unknown = held.is_none() && is_young(client).await;
         let state = |reply| format!("held by {}", holder::describe(reply).unwrap_or_else(|| "a client".to_owned()));
-        print_line(&held.as_ref().map_or("free".to_owned(), state));
+        if !is_unknown {
+            print_line(&held.as_ref().map_or("free".to_owned(), state));
+        }
 
         if let Some((at, label)) = Last::read(client, key).await?.and_then(|last| last.success) {
             print_line(&format!("last success: {}, by {label}", shown_time(at)));
@@ -55,6 +54,9 @@ pub(in crate::cli) fn inspect(InspectArgs { key, source }: &InspectArgs) -> Exit
             print_line(&done::skipped(key, holder::describe(&record)));
         }
 
+        if is_unknown {
+            return Err(Failure::Unavailable(format!("cannot tell whether a long lock is held: {YOUNG}")));
+        }
         // The output has said it.
         if held.is_some() { Err(Failure::Refused(String::new())) } else { Ok(String::new()) }
     })

@@ -9,12 +9,12 @@ use redlock_proxy_client::protocol::{Command, Moment, limit_in};
 use redlock_proxy_client::{Error, Lock};
 
 use super::client::{Failure, LockClient, now};
-use super::period::{Period, Phase};
+use super::period::Period;
 use super::{holder, record};
 use crate::cli::proxy::Fields;
 use crate::limits::{LAST_SUFFIX, RUN_LONGEST_TTL, RUN_STEP_TIMEOUT};
 
-/// The record's content. Its owner is `period=<time>,phase=<phase>`, followed by `,success=<time>,by=<label>` if there is one.
+/// The record's content. Its owner is `period=<time>,late=<count>`, followed by `,success=<time>,by=<label>` if there is one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Last {
     pub(super) period: Period,
@@ -45,25 +45,14 @@ impl Last {
 
     fn owner(&self) -> String {
         let success = self.success.as_ref().map_or_default(|(at, label)| format!(",success={at:.0},by={label}"));
-        let phase = match self.period.phase {
-            Phase::New => "new",
-            Phase::Kept => "kept",
-            Phase::Missed => "missed",
-        };
-        format!("period={:.3},phase={phase}{success}", self.period.begins)
+        format!("period={:.3},late={}{success}", self.period.begins, self.period.late)
     }
 
     fn parse(owner: &str) -> Option<Self> {
-        let (begins, rest) = owner.strip_prefix("period=")?.split_once(",phase=")?;
-        let (phase, success) = rest.split_once(",success=").map_or((rest, None), |(phase, rest)| (phase, Some(rest)));
-        let phase = match phase {
-            "new" => Phase::New,
-            "kept" => Phase::Kept,
-            "missed" => Phase::Missed,
-            _ => return None,
-        };
+        let (begins, rest) = owner.strip_prefix("period=")?.split_once(",late=")?;
+        let (late, success) = rest.split_once(",success=").map_or((rest, None), |(late, rest)| (late, Some(rest)));
+        let period = Period { begins: begins.parse().ok()?, late: late.parse().ok()? };
 
-        let period = Period { begins: begins.parse().ok()?, phase };
         let Some(success) = success else { return Some(Self { period, success: None }) };
         let (at, label) = success.split_once(",by=")?;
         Some(Self { period, success: Some((at.parse().ok()?, label.to_owned())) })

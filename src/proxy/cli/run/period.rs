@@ -1,9 +1,9 @@
 //! The periods of `--once-per`.
 //!
 //! A job's periods follow its schedule, and not the calendar, so they need no time zone, and no boundary falls between
-//! the hosts' starts. The first start begins a period, and the next ones follow at equal intervals. One late start or a
-//! late success therefore moves nothing. But if the periods' first starts keep missing their beginnings, the schedule is
-//! another, or began with a trial by hand. The periods then move to it.
+//! the hosts' starts. The first start begins a period, and the next ones follow at equal intervals. A late start or a
+//! late success therefore moves nothing. But if several periods in a row have a late first start, the schedule is another,
+//! or began with a trial by hand. The periods then move to it. Moving sooner would skip the next punctual start.
 //!
 //! The next start may come early: by a host's clock, on a day of 23 hours, or after February. So a start in the last part
 //! of a period, its *margin*, begins the next one. The periods thus settle on the schedule's earliest start.
@@ -16,28 +16,21 @@ use jiff::Timestamp;
 const SUMMER_TIME_MARGIN: Duration = Duration::from_mins(65);
 const SHORTEST_WITH_SUMMER_TIME: Duration = Duration::from_hours(2);
 
+/// The periods move at this many late ones in a row.
+const LATE_PERIODS: u8 = 3;
+
 /// The period to which a start belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Period {
     pub(super) begins: Timestamp,
-    pub(super) phase: Phase,
-}
-
-/// What is known of whether the periods begin when the schedule starts the job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
-    /// They rest on a single start.
-    New,
-    /// This period's first start came at its beginning.
-    Kept,
-    /// The previous period's did, but this one's came late.
-    Missed,
+    /// How many periods in a row, up to this one, have had a late first start.
+    pub(super) late: u8,
 }
 
 impl Period {
     /// Returns the period of a job that starts at `start`, given that of an `earlier` start.
     pub(super) fn of(start: Timestamp, length: Duration, earlier: Option<Self>) -> Self {
-        let new = Self { begins: start, phase: Phase::New };
+        let new = Self { begins: start, late: 0 };
         let Some(earlier) = earlier else { return new };
         // A waiter may have started before the job that it has waited for.
         let Ok(elapsed) = Duration::try_from(start.duration_since(earlier.begins)) else {
@@ -46,21 +39,14 @@ impl Period {
 
         let without_margin = Self::without_margin(length);
         if elapsed < without_margin {
-            // After a failed trial, the schedule's first start would get only the rest of its period.
-            let follows_trial = earlier.phase == Phase::New && elapsed > length / 2;
-            return if follows_trial { new } else { earlier };
+            return earlier;
         }
 
         let delay = Duration::from_nanos_u128(elapsed.as_nanos() % length.as_nanos());
-        if delay >= without_margin {
-            Self { begins: start, phase: Phase::Kept }
-        } else if delay + without_margin < length {
-            Self { begins: start - delay, phase: Phase::Kept }
-        } else if earlier.phase == Phase::Kept {
-            Self { begins: start - delay, phase: Phase::Missed }
-        } else {
-            new
-        }
+        let is_early = delay >= without_margin;
+        let is_late = delay + without_margin >= length;
+        let late = if is_late { earlier.late.saturating_add(1) } else { 0 };
+        if is_early || late >= LATE_PERIODS { new } else { Self { begins: start - delay, late } }
     }
 
     /// Returns when its margin begins.

@@ -56,15 +56,6 @@ fn every_start_of_a_schedule_runs_through_a_year() {
     }
 }
 
-/// Returns the successes of each night after `first`, if cron starts the job `minutes` later, and one host is hours late.
-fn successes_per_night(stored: &mut Stored, first: Timestamp, minutes: u64) -> Vec<usize> {
-    let successes = |night: u32| {
-        let start = first + Duration::from_mins(minutes) + night * DAY;
-        [start, start + Duration::from_hours(8)].into_iter().filter(|at| stored.start(*at, DAY, true)).count()
-    };
-    (0..10).map(successes).collect()
-}
-
 #[test]
 fn the_periods_move_from_a_trial_to_the_schedule() {
     let first: Timestamp = "2027-01-01T00:00:00Z".parse().expect("it is valid");
@@ -72,46 +63,45 @@ fn the_periods_move_from_a_trial_to_the_schedule() {
         let mut stored = Stored::default();
         stored.start(first, DAY, has_succeeded);
 
-        let successes = successes_per_night(&mut stored, first, minutes);
-        let settled = if has_succeeded { 2 } else { 0 };
-        assert!(successes[settled..].iter().all(|it| *it == 1), "{minutes} min: {successes:?}");
-        assert_ne!(successes[1], 0, "{minutes} min");
-        let period = stored.period.expect("the job has run");
-        let last_start = first + Duration::from_mins(minutes) + 9 * DAY;
-        assert!(period.ends(DAY) > last_start + Duration::from_hours(19), "{minutes} min");
+        for night in 0..10 {
+            let start = first + Duration::from_mins(minutes) + night * DAY;
+            assert!(stored.start(start, DAY, true) || (night == 0 && has_succeeded), "{minutes} min, night {night}");
+
+            let has_moved = night >= u32::from(LATE_PERIODS);
+            assert!(!has_moved || !stored.start(start + Duration::from_hours(19), DAY, true), "{minutes} min");
+        }
     }
 }
 
 #[test]
-fn the_periods_follow_a_changed_schedule() {
-    let first: Timestamp = "2027-01-01T00:00:00Z".parse().expect("it is valid");
-    for minutes in (0..1_440).step_by(5) {
-        let mut stored = Stored::default();
-        assert!(stored.start(first - DAY, DAY, true) && stored.start(first, DAY, true));
-
-        let successes = successes_per_night(&mut stored, first, minutes);
-        assert_eq!(successes[3..], [1; 7], "{minutes} min: {successes:?}");
-    }
-}
-
-#[test]
-fn one_late_night_moves_nothing() {
+fn two_late_nights_move_nothing() {
     let first: Timestamp = "2027-01-01T00:00:00Z".parse().expect("it is valid");
     for hours in 0..21 {
         let mut stored = Stored::default();
         for night in 0..10 {
-            let delay = Duration::from_hours(if night % 2 == 0 && night > 0 { hours } else { 0 });
+            let delay = Duration::from_hours(if night % 3 == 0 { 0 } else { hours });
             assert!(stored.start(first + night * DAY + delay, DAY, true), "night {night}, {hours} hours");
         }
     }
 }
 
+#[test]
+fn a_late_rerun_on_the_first_day_moves_nothing() {
+    let first: Timestamp = "2027-01-01T00:00:00Z".parse().expect("it is valid");
+    for hours in 0..21 {
+        let mut stored = Stored::default();
+        stored.start(first, DAY, false);
+        assert!(stored.start(first + Duration::from_hours(hours), DAY, true));
+        assert!(stored.start(first + DAY, DAY, true), "{hours} hours");
+    }
+}
+
 proptest! {
-    /// Each night, one host is up to ten minutes early or late, and two are up to nearly twelve hours late. Some fail.
+    /// Each night, one host is up to ten minutes early or late, and two are up to twelve hours late. Some fail.
     #[test]
     fn each_night_has_one_success_if_any_host_can_succeed(
         minute in 0..1_440_i64,
-        nights in prop::collection::vec((-600..600_i64, 600..42_600_i64, 600..42_600_i64, any::<[bool; 3]>()), 400),
+        nights in prop::collection::vec((-600..600_i64, 600..43_200_i64, 600..43_200_i64, any::<[bool; 3]>()), 400),
     ) {
         let first = jiff::civil::date(2027, 1, 1).at(0, 0, 0, 0) + minute.minutes();
         let mut stored = Stored::default();
