@@ -31,7 +31,6 @@ function lossError(message, cause) {
 class Term {
   broken = false;
   #isDetached = false;
-  #hasThrownLoss = false;
   /** The callbacks that run under this term, or wait for their turn. */
   #bodies = 0;
   /** @type {AbortController | undefined} */
@@ -82,9 +81,7 @@ class Term {
   }
 
   throwIfEnded() {
-    if (this.#isHeld()) return;
-    this.#hasThrownLoss = true;
-    throw this.#loss;
+    if (!this.#isHeld()) throw this.#loss;
   }
 
   /** A callback that has detached its lock has not lost it. */
@@ -103,9 +100,9 @@ class Term {
     if (wasLost) throw this.#loss;
   }
 
-  /** If the block is ending with the loss, a second throw would turn that into a SuppressedError. */
-  async [Symbol.asyncDispose]() {
-    await (this.#hasThrownLoss ? this.end() : this.release());
+  /** It throws a loss even if a check has thrown it before, since the block may have caught that. */
+  [Symbol.asyncDispose]() {
+    return this.release();
   }
 
   addBody() {

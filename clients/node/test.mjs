@@ -65,7 +65,7 @@ test('`await using` releases a lock, and reports its loss', async () => {
     const work = async () => {
       await using lock = await one.acquire('js:using', { ttl: 60_000, holdAtMost: 100 });
       await once(lock.signal, 'abort');
-      if (checks) lock.signal.throwIfAborted();
+      if (checks) assert.throws(() => lock.signal.throwIfAborted(), LockLostError);
     };
     await assert.rejects(work, { name: 'LockLostError', message: /may be held/ });
     await assertFree('js:using');

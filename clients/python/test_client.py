@@ -157,7 +157,7 @@ class Locks(unittest.IsolatedAsyncioTestCase):
         for function in rows, rows_async:
             self.assertRaisesRegex(TypeError, "generator", self.one.lock("py:generator"), function)
 
-    def test_a_wrapped_body_that_runs_later_cannot_be_decorated(self) -> None:
+    def test_a_wrapped_body_is_rejected_only_if_it_would_run_later(self) -> None:
         async def work() -> None: ...
 
         @functools.wraps(work)
@@ -166,7 +166,13 @@ class Locks(unittest.IsolatedAsyncioTestCase):
 
         functions: list[Any] = [logged, staticmethod(work), managed, managed_async]
         for function in functions:
-            self.assertRaisesRegex(TypeError, "`with` block inside", self.one.lock("py:wrapped"), function)
+            self.assertRaisesRegex(TypeError, "`with` block inside", self.one.lock("py:wrapped")(function))
+
+        @functools.wraps(work)
+        def finished() -> None:
+            asyncio.run(work())
+
+        self.one.lock("py:wrapped")(finished)()
 
     async def test_a_result_that_runs_later_is_closed_and_rejected(self) -> None:
         class Job:

@@ -144,11 +144,9 @@ class Lock:
     def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Decorates a `def` or an `async def`, so that each call runs in a block of this lock."""
         is_async = inspect.iscoroutinefunction(function)
-        for layer in function, inspect.unwrap(function):
-            if inspect.isgeneratorfunction(layer) or inspect.isasyncgenfunction(layer):
-                raise _deferred_body_error("generator")
-            if inspect.iscoroutinefunction(layer) and not is_async:
-                raise _deferred_body_error("coroutine")
+        # A wrapper may run the body to its end, so only its result can tell.
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise _deferred_body_error("generator")
 
         def locked(*args: P.args, **kwargs: P.kwargs) -> R:
             with self:
