@@ -10,7 +10,7 @@ use redlock_locks::coordinator::{ClientPresence, Coordinator, QueueLimits, Rules
 use redlock_locks::counters::Counters;
 use redlock_locks::entropy::Entropy;
 use redlock_locks::limits;
-use redlock_locks::lock::{Drift, Quorum, Ttl};
+use redlock_locks::lock::{Drift, Permits, Quorum, Ttl};
 use redlock_locks::net::{Cluster, Endpoint, SentinelService};
 use redlock_locks::primary::MaxTtl;
 use redlock_locks::set::{NoticeListeners, Primaries};
@@ -280,6 +280,27 @@ impl Entropy for Seeded {
     }
 }
 
+/// Leaves out a token's date while a canary reuses tokens, since the date would tell them apart.
+#[derive(Debug)]
+struct Tokens(Seeded);
+
+impl Entropy for Tokens {
+    fn fill(&self, bytes: &mut [u8]) {
+        self.0.fill(bytes);
+    }
+
+    fn token_bytes_for(
+        &self,
+        keys: usize,
+        is_session: bool,
+        semaphore: Option<Permits>,
+        unix_time: Option<Duration>,
+    ) -> [u8; limits::TOKEN_RANDOM_BYTES] {
+        let is_reused = canaries::token_source(limits::TOKEN_RANDOM_BYTES).is_some();
+        self.0.token_bytes_for(keys, is_session, semaphore, unix_time.filter(|_| !is_reused))
+    }
+}
+
 impl World {
     /// Returns the proxies of a set that accept clients.
     pub(crate) fn proxies(&self, set: usize) -> Vec<Proxy> {
@@ -365,7 +386,7 @@ impl World {
     }
 
     pub(super) fn entropy(&self, stream: u64) -> Arc<dyn Entropy> {
-        Arc::new(Seeded(Random::stream(self.setup.seed, stream).into()))
+        Arc::new(Tokens(Seeded(Random::stream(self.setup.seed, stream).into())))
     }
 
     /// Its clock is within the allowed drift of the clients' and of all servers'.

@@ -19,7 +19,8 @@ use crate::common::texts::error;
 pub(super) async fn front(kind: Kind) -> (Server, Proxy) {
     let upstream = Server::start(kind, ServerOptions::default()).await;
     let options = options(shared(kind, 3).await.addresses(), &upstream.address()).set("upstream_sharing", true);
-    let proxy = Proxy::start(PROXY, options).await;
+    // With `auto`, a connection of its own asks the upstream for its run ID now and then, which MONITOR shows.
+    let proxy = Proxy::start(PROXY, options.set("refill", "on")).await;
     (upstream, proxy)
 }
 

@@ -190,6 +190,7 @@ async fn two_locks_of_one_connection_are_both_releasable() {
 #[apply(simulated)]
 async fn every_grant_has_a_random_token_of_its_own() {
     const GRANTS: usize = 200;
+    const DATE_BYTES: [usize; 5] = [7, 12, 13, 14, 15];
     let mut seen = HashSet::new();
     let (mut ever_one, mut ever_zero) = ([0_u8; 20], [0_u8; 20]);
     // Use several proxies: tokens drawn from a shared seed would repeat.
@@ -215,7 +216,9 @@ async fn every_grant_has_a_random_token_of_its_own() {
         client.read_replies(GRANTS).await;
     }
     // With 400 or more tokens, a random bit is the same in all with a probability of at most 2^-399.
-    assert_eq!((ever_one, ever_zero), ([0xff; 20], [0xff; 20]), "a bit never changes");
+    for place in (0..20).filter(|place| !DATE_BYTES.contains(place)) {
+        assert_eq!((ever_one[place], ever_zero[place]), (0xff, 0xff), "a bit of byte {place} never changes");
+    }
 }
 
 fn from_hex(digits: &str) -> Option<[u8; 20]> {
