@@ -23,7 +23,7 @@ pub trait Entropy: Send + Sync + fmt::Debug {
     }
 
     /// The bytes of a new token that [shows](Token::mark_keys) the number of its keys, whether it has `SESSION`,
-    /// the size of its `semaphore`, and its [date](date).
+    /// the size of its `semaphore`, and its date.
     fn token_bytes_for(
         &self,
         keys: usize,

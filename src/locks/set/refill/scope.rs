@@ -88,7 +88,7 @@ pub(crate) fn is_proxy_token(value: &[u8]) -> bool {
     bytes.ends_with(&token_checksum(&bytes))
 }
 
-/// Like [`is_proxy_token`], but also accepts the token of a shared lock.
+/// Like `is_proxy_token`, but also accepts the token of a shared lock.
 pub fn is_proxy_token_or_reader(value: &[u8]) -> bool {
     is_proxy_token(value.strip_suffix(b".shared").unwrap_or(value))
 }

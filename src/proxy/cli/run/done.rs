@@ -1,6 +1,6 @@
 //! `--once-per` and `--hold`: skips a job that has run already.
 //!
-//! A job that has ended leaves the [record](super::record) `KEY#done`, which expires when the job may run again. It is
+//! A job that has ended leaves the [record] `KEY#done`, which expires when the job may run again. It is
 //! checked and written under the job's lock, so the next holder sees it. A host that dies leaves none.
 //!
 //! The job's lock cannot serve as the record: its ttl cannot be shortened, and a waiter could not tell a job that has
