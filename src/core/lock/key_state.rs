@@ -55,6 +55,10 @@ struct Replica {
 
 impl KeyState {
     /// Derives the key's state from the primaries' replies in `inspect`. Returns `None` while they are inconclusive.
+    ///
+    /// Lock code acts on the result as on one server's key, so it must hold whatever the missing replies are. A key that
+    /// is wrongly free tells a holder that its lock is lost. One that is wrongly held shows the value of an attempt that
+    /// may still fail.
     pub fn of(inspect: &InspectTally, quorum: Quorum) -> Option<Self> {
         let mut replicas = Vec::new();
         let mut tokens = Vec::new();
@@ -66,21 +70,33 @@ impl KeyState {
                     None => tokens.push(bytes),
                 },
                 InspectVote::Held(_, left) => foreign.push(*left),
+                // A quarantined member may have lost the holder's record, so it proves no more than a silent one.
                 InspectVote::Free | InspectVote::Quarantined | InspectVote::Unknown => {}
             }
         }
+
+        // Any two quorums overlap, and a member stores one value. So at most one holder is on a quorum, and no missing
+        // reply can show another. A blocker is no vote for any of them.
         if let Some(state) = replicas.iter().find_map(|one| GrantState::of(&one.record, &replicas, quorum)) {
             return Some(Self::Adopted(state));
         }
         if let Some(token) = inspect.holder().filter(|holder| tokens.iter().any(|token| token == holder)) {
             return Some(Self::Token(Bytes::copy_from_slice(token), inspect.remaining()));
         }
+        // The read does not tell readers apart. But these members refuse an adopted lock in any case.
         if foreign.len() >= quorum.needed() {
             return Some(Self::Foreign(left_on_quorum(foreign, quorum)));
         }
+
+        // That no holder is visible on a quorum does not make the key free: its other records may be on the silent
+        // members. Each possible holder must be missing from so many members that the rest are no quorum. Among tokens
+        // and foreign keys, it is enough to rule out the most frequent. With none, this rules out an unseen holder.
         let most_tokens = tokens.iter().map(|one| tokens.iter().filter(|other| *other == one).count()).max();
+        // A refill has written a key blocker in place of any holder's record, so that member does not count as lacking it.
         let blocked = replicas.iter().filter(|one| one.record.as_bytes() == KEY_BLOCKER.as_bytes()).count();
         let may_be_one_holders = most_tokens.unwrap_or(0).max(foreign.len()) + blocked;
+        // `denying` also allows for a removed member that may have been a granter. The records of one adopted grant differ
+        // in their ballots, and its blocker stands for it, so each grant is ruled out by its ID.
         let is_free = inspect.answered().len() >= may_be_one_holders + quorum.denying()
             && replicas.iter().all(|one| Self::rules_out(inspect, quorum, &one.record));
         is_free.then_some(Self::Free)

@@ -154,23 +154,42 @@ pub enum SealStep {
 
 impl DiskReading {
     /// Returns the next step of a proxy with this setting of `trust_disk`.
+    ///
+    /// A server that restarts with a valid seal counts as having all its records. So no file that the server could load
+    /// may have such a seal while it lacks a later write. A synced log never lacks one. A snapshot does from the moment
+    /// of its save, unless that was the shutdown. So the seal may be in memory only while the snapshot on disk has none:
+    /// a clean stop then saves it with all records, and a crash brings back a snapshot without it.
     pub fn next(&self, trusts_disk: bool) -> SealStep {
         let saved = SealState::Saved(Arc::clone(&self.save_id));
+
+        // Neither of these needs a `SAVE`, whose failure would stop the member from voting. A stranded seal is in a log,
+        // which the caller rewrites. A worthless one is no evidence, even if a restart loads it.
         if self.has_stranded_seal() || self.has_worthless_seal() {
             return SealStep::Delete;
         }
+
+        // After a restart, or after any other client's save, the snapshot may contain the seal.
         let is_saved = self.is_saved();
         let may_be_on_disk =
             !is_saved && self.seal.as_ref().is_some_and(|it| it.persistence() == Persistence::Snapshot);
+
         // Another proxy may have `trust_disk` on, and shows that by stamping the seal.
         let is_kept = |seal: &Seal| seal.is_checked(&self.marker.run) && self.now_ms < seal.stamp_ms + SEAL_LAPSE_MS;
+
         match (self.persistence.filter(|_| trusts_disk), &self.seal) {
+            // The snapshot has no valid seal, so the one in memory is safe. Its new stamp exposes a restored backup.
             (Some(Persistence::Snapshot), _) if is_saved => SealStep::Write(saved),
+            // Nothing shows what the snapshot contains, so replace it before the server gets a seal.
             (Some(Persistence::Snapshot), _) => SealStep::Save { reseals: true },
+            // A deletion would leave the seal in the snapshot, where another proxy could trust it after a crash. So
+            // this applies without `trust_disk` too, and after the server's settings have changed.
             _ if may_be_on_disk => SealStep::Save { reseals: false },
+            // The log has every write that was acknowledged, so a seal in it is never outdated.
             (Some(Persistence::Log), _) => SealStep::Write(SealState::Log),
             (None, None) => SealStep::Nothing,
+            // That proxy checks the server's settings, and would only write the seal again.
             (None, Some(seal)) if !trusts_disk && is_kept(seal) => SealStep::Nothing,
+            // The settings rule a seal out, or no proxy checks them any more. A later save could capture the seal.
             (None, Some(_)) => SealStep::Delete,
         }
     }
@@ -227,17 +246,22 @@ pub(super) struct Saves {
 
 impl Saves {
     /// Corrects the `step` that one reading calls for by the earlier ones. Returns `None` if it must wait.
+    ///
+    /// A step that relies on the snapshot's contents, or replaces them, waits while another save may change them.
     pub(super) fn next(&mut self, step: SealStep, reading: &DiskReading, proxy: u64, now: Moment) -> Option<SealStep> {
         if reading.is_saved() && !reading.is_saving {
             self.note_clean(reading, now);
         }
         let must_wait = self.awaits_another(reading, proxy, now);
         match step {
+            // These steps claim nothing about the snapshot.
             SealStep::Nothing | SealStep::Write(SealState::Log) => Some(step),
+            // Nor does this deletion: the seal is in a log, or is no evidence.
             SealStep::Delete if !reading.is_saved() => Some(step),
-            // A save in progress may have captured the seal.
+            // A save in progress may have captured the seal. If the seal were deleted now, nothing would show that the
+            // snapshot must be replaced.
             _ if reading.is_saving || must_wait => None,
-            // A full Dragonfly has refused the seal.
+            // A full Dragonfly has refused the seal. The snapshot is known to have none, so another save is unnecessary.
             SealStep::Save { .. } if reading.seal.is_none() && self.is_clean(reading) => {
                 Some(SealStep::Write(SealState::Saved(Arc::clone(&reading.save_id))))
             }
