@@ -21,12 +21,12 @@
 //! - **Reclaim.** Assumptions: 1 to 5. Code: `Membership::lost_votes_end`, `Extending::permits_reclaim`,
 //!   `ExtendTally::void_reclaims`, `Membership::prepare_refill`. Canaries: `Canary::ValidityUnchecked`,
 //!   `Canary::GraceWithoutDelay`, `Canary::NothingStored`, `Canary::RefillContinues`, `Canary::RefillBegins`.
-//! - **Change an adopted lock.** Assumptions: 1 to 4. Code: `Coordinator::propose`, `Execution::is_meant_for`,
+//! - **Change an adopted lock.** Assumptions: 1 to 4. Code: `AdoptedLocks::propose`, `Execution::is_meant_for`,
 //!   `Drift::life_for`. Canaries: `Canary::EqualValuesAddUp`, `Canary::CommitWithoutComparing`,
 //!   `Canary::ConfirmedGrantWithdrawn`.
 //! - **Release.** Assumptions: 1, 2. Code: `Coordinator::release`, `DeleteReason::Requested`. Canary:
 //!   `Canary::ReleasedAtTheEndOfTheStream`.
-//! - **Release an adopted lock.** Assumptions: 1 to 4. Code: `Coordinator::end_grant`, `Coordinator::finish_deletes`,
+//! - **Release an adopted lock.** Assumptions: 1 to 4. Code: `AdoptedLocks::end_grant`, `Coordinator::finish_deletes`,
 //!   `AdoptedRecord::release_token`, `Precedence::may_change`. No canary covers its tombstones.
 //! - **Withdraw.** Assumption: 2. Code: `AcquireTally::withdraw_from`, `DeleteReason::Undelivered`. Canaries:
 //!   `Canary::TokenReused`, `Canary::BareValue`, `Canary::TakeOverWithdrawnWhereSigned`.
