@@ -47,12 +47,36 @@ const COMMON_KEYS: &[&str] = &[
     "log.history",
 ];
 
-/// The keys in its last table, whose other values are unsafe. All remaining keys are listed as rarely needed.
+/// The keys in its last table, whose other values are unsafe.
 const RISKY_KEYS: &[&str] =
     &["adopt_shadows", "quarantine", "evictions", "new_set", "auth.allow_anonymous", "session.release_on_close"];
 
+/// The keys that only config/redlock-proxy.yaml describes. All remaining keys are listed as rarely needed.
+const TUNING_KEYS: &[&str] = &[
+    "tcp.keepalive_idle_ms",
+    "tcp.keepalive_interval_ms",
+    "tcp.keepalive_probes",
+    "tcp.user_timeout_ms",
+    "limits.request_bytes",
+    "limits.request_elements",
+    "limits.relayed_bulk_bytes",
+    "limits.pipeline_depth",
+    "limits.buffer_bytes",
+    "limits.output_buffer_bytes",
+    "limits.unread_bytes",
+    "limits.unread_bytes_per_connection",
+    "limits.unauthenticated_elements",
+    "limits.unauthenticated_bulk_bytes",
+    "limits.reply_nesting",
+    "limits.operations_per_primary",
+];
+
 fn is_common(path: &str) -> bool {
     COMMON_KEYS.contains(&path)
+}
+
+fn is_rare(path: &str) -> bool {
+    !is_common(path) && !is_risky(path) && !TUNING_KEYS.contains(&path)
 }
 
 fn is_risky(path: &str) -> bool {
@@ -95,13 +119,13 @@ fn expect_table(path: &str, table: &str) {
 
 #[test]
 fn table_of_keys_matches_the_code() {
-    for path in COMMON_KEYS.iter().chain(RISKY_KEYS) {
+    for path in COMMON_KEYS.iter().chain(RISKY_KEYS).chain(TUNING_KEYS) {
         assert!(KEYS.iter().any(|key| key.path == *path), "{path} is not a key");
     }
 
     let page = "docs/configuration.md";
     expect_table(page, &keys("key", is_common));
-    expect_table(page, &keys("rare key", |path| !is_common(path) && !is_risky(path)));
+    expect_table(page, &keys("rare key", is_rare));
     expect_table(page, &keys("risky key", is_risky));
 }
 
