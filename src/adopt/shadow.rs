@@ -3,6 +3,9 @@
 //! A shadow has the lock's type, and a value that no client presents. That value lists *entries*, each with an expiry: one for
 //! each command in flight that may take or prolong the lock, and one for each grant. The key lasts as long as its last entry.
 //! One script, the *guard*, looks for a lock that lives on the upstream and updates the entries.
+//!
+//! Commands whose result is unknown share the entry `unknown`. The entry `prolonged` preserves an expiry that was extended
+//! without its entries, as on a full Dragonfly.
 
 use std::sync::LazyLock;
 use std::time::Duration;

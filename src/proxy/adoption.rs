@@ -14,47 +14,21 @@
 //! | `relayed`, `report` | Note the lock code that is relayed, and serve `adopt list` |
 //! | `warnings` | Counts and logs |
 //!
-//! # Differences from one Redis server
+//! # One key on one server
 //!
-//! The manual has the main ones. These are rarer:
+//! Lock code was written for one Redis server, so an adopted key is linearizable, and code that cannot be served that way
+//! is refused. `docs/adopting.md` lists what an application can still observe. The differences have three causes:
 //!
-//! - The reply to a refused acquisition may show the ttl or value of another that is in flight, even if that fails too.
-//!   If a take on the upstream races with an `RLOCK`, both may be refused.
-//! - A command that returns `TRYAGAIN` takes effect once or not at all, and a release may do so after the reply.
-//! - A lock lasts at least its ttl. Unless the primaries stall, it outlasts that by at most the allowance for clock
-//!   drift in five minutes, plus 50 ms or three round trips.
-//! - Replies of the primaries count until they are 5 s late, and the lock is extended to make up for the delay. Unless
-//!   `max_ttl_ms` is 10 s above the ttl, a delay of over 500 ms may fail the command.
-//! - Without a quorum, a renewal or release is retried for the lock's last ttl if this proxy set it, and otherwise for
-//!   `max_ttl_ms`. An acquisition or read is retried for 10 s, if the primaries are silent rather than down. Once the
-//!   quorum has been gone for 10 s, a command with others behind it returns `TRYAGAIN`, and a release goes on in the
-//!   background.
-//! - On full Dragonfly primaries, extensions, releases and some reads return `TRYAGAIN` until the lock expires. Redis
-//!   and Valkey refuse only new locks.
-//! - A value must not begin with `\0hash\0`. Keys are limited to `limits.key_bytes`, and any request with several keys
-//!   to `limits.request_bytes`.
-//! - A shadow is never shortened. After a lock's expiry was brought forward, the key cannot be taken on the upstream
-//!   until the earlier ttl has passed, not even through a proxy.
-//! - `FLUSHALL` deletes only the shadows. To clear leftover locks, list them with `RLOCKS MATCH`, and `DEL` each.
-//! - `DEL`, `UNLINK`, `EXISTS` and `MGET` of several keys are not atomic, and take up to 1,024 locks. In a transaction they
-//!   cannot mix locks and data.
-//! - A module's command is rejected if its first argument matches a pattern. Otherwise it is relayed at any size, and
-//!   neither sees nor changes a lock.
-//! - A transaction that watches a lock must not watch or change any other key. It may `PUBLISH`, which returns 0. If
-//!   the key was free at `WATCH`, an `EXEC` more than `max_ttl_ms` later returns `TRYAGAIN`.
-//! - In a transaction with data commands, taking a lock discards the whole transaction, and overwriting one gets an
-//!   error.
-//! - After a slow take or renewal, another proxy's `PTTL` may briefly exceed the requested ttl. After the lock was
-//!   copied to a primary, it may be 1 % and two round trips too low.
-//! - A script that fails to take a hash lock sees a `PTTL` of 20 to 1,000 ms, so that the waiter soon tries again. Each
-//!   such attempt can take up to 100 ms.
-//! - A shadow may outlast its lock. While a command runs, and after a proxy's crash, its `PTTL` is `max_ttl_ms`, or a longer ttl, plus
-//!   10 s, for which a Redisson waiter that bypasses the proxy may sleep.
-//! - A database keeps a pattern until twice `max_ttl_ms` after its last lock, plus the ttl of a long one.
-//!   A lock in another database gets an error
-//!   while the first holds the same name, and always without shadows.
-//! - With `adopt_shadows: false`, a lock without an expiry is refused.
-//! - Without the upstream's password, its cluster mode is detected only at a client's first `CLUSTER` command.
+//! - **A lock is a quorum of records.** A take's records are visible before it is decided, so a refusal may show the value
+//!   or ttl of an attempt that fails too. The records outlive the ttl by a margin, so `PTTL` is an estimate: it may be too
+//!   high after a slow write, and 1 % and two round trips too low after a copy. [`redlock_locks::adopted`] has the
+//!   margins and the retries.
+//! - **Locks and data are on different servers.** No request changes both atomically. So a transaction runs its data part
+//!   first, and cannot take or overwrite a lock. One that watches a lock may touch no other key. A module's command is
+//!   opaque: it is refused if its first argument matches a pattern, and otherwise relayed.
+//! - **A shadow must outlast its lock.** A command's entry is written before its result is known, so it lasts for
+//!   `max_ttl_ms`, or a longer ttl, plus 10 s. It stays that long if the proxy crashes, and a client that bypasses the
+//!   proxies may sleep for that `PTTL`. For the same reason, a grant's entry is never shortened.
 
 mod bulk;
 mod claims;

@@ -2,6 +2,21 @@
 //!
 //! Each is copied once, when it is parsed, and reference-counted from then on. A slice of the read buffer would keep
 //! the whole buffer alive for as long as a client waits or a release is pending.
+//!
+//! # The digits of a token
+//!
+//! | digits | content |
+//! |---|---|
+//! | 1 to 3 | With several keys, `ff` and their number, or `ff0` for more than 15. No other token starts with `ff` |
+//! | 5 and 6 | `5e` with `SESSION`, and never otherwise |
+//! | 15 and 16 | `da`, if the token has a date |
+//! | 17 to 24 | For a permit, `5e3a0` and the semaphore's size in three digits |
+//! | 25 to 32 | The date: the Unix time of the grant in seconds, by the primaries' clocks. It only serves to show the lock's age |
+//! | the rest of 1 to 32 | random |
+//! | 33 to 40 | a checksum |
+//!
+//! The checksum covers digits 3 to 32, as five numbers of six digits each. It starts at 1, and for each number becomes
+//! (checksum × 1,000,003 + number) mod 4,294,967,291. Stored tokens may lack the marks, the date or the checksum.
 
 use alloc::boxed::Box;
 use alloc::string::String;

@@ -2,10 +2,12 @@
 //!
 //! The format is `1 <name> <counter>.<epoch> …`, with the names sorted. It lists the highest known incarnation of each
 //! member that has ever lost data; the entry under a server's own name is that server's incarnation. A member without
-//! an entry is in its original incarnation, which precedes all others.
+//! an entry is in its original incarnation, which precedes all others. Between equal counters, the epoch breaks the tie.
 //!
 //! While the whole set is quarantined, a [`Checkpoint`] follows the entries: `+waited <milliseconds>.<epoch>`. The
-//! member's [age](super::age) comes last, after `+waited since`.
+//! member's [age](super::age) comes last, as `+waited since <time>.<epoch>`. The time is in Unix milliseconds by this
+//! primary's clock, and 0 stands for an unlimited age. `partial <time>` follows while the member may lack long locks
+//! that another has.
 
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -1,12 +1,19 @@
 //! The marker: a key without an expiry by which proxies detect that a primary has lost data. No I/O.
 //!
-//! The format is `1 <set> <N> <max_ttl_ms> <run> <epoch> <state>`. The version is 2 once the membership has changed: the
-//! primary then does not vote without its membership record (`members`). While `max_ttl_ms` is being [lowered](super::max_ttl),
-//! its field is `<old>><new>`.
-//!
 //! A primary that loses its data loses the marker too. One restored from an old snapshot has a marker whose run id
 //! differs from the server's. Each loss gets a new epoch, so a proxy also notices a loss that another proxy has already
 //! marked.
+//!
+//! The format is `1 <set> <N> <max_ttl_ms> <run> <epoch> <state>`, where the first field is its version:
+//!
+//! | field | content |
+//! |---|---|
+//! | version | `1`, or `2` once the members have changed. With `2`, the primary does not vote without its membership record |
+//! | set, N | `set_name`, and the number of members. A primary with the marker of another set does not vote, and is not written to |
+//! | `max_ttl_ms` | That setting. While it is being [lowered](super::max_ttl), the field is `<old>><new>`: the new value says which locks are long, and the old one sets the quarantine |
+//! | run | The server process: its `run_id`, or `master_replid` on Dragonfly before 2.2. On a cluster, `<run_id>/<slot>/<evicted_keys>`. After an eviction elsewhere, `evicted` |
+//! | epoch | 32 random hex digits, which change with each data loss. They end in `77617463` if the proxy watches for evictions |
+//! | state | `sound` if the member votes, `forgot` in a quarantine, or `grace` in a grace period |
 
 use alloc::string::ToString;
 use alloc::sync::Arc;

@@ -7,6 +7,9 @@
 //!
 //! To reset a set, stop all proxies, delete `redlock-proxy:marker`, `redlock-proxy:members` and `redlock-proxy:change`
 //! on every primary, and start the proxies. Held locks are kept, and new ones wait for `max_ttl_ms`.
+//!
+//! A member's name is its `name`, or its address, in the proxy that added it. On a cluster it is `slot:<N>`. If a primary has a
+//! marker of version 1 but no record, a proxy writes generation 1.
 
 use alloc::borrow::ToOwned;
 use alloc::format;

@@ -2,6 +2,24 @@
 //!
 //! A flag is a [`WatchCounter`], so refills of any version restore it. Its number is the time of its end, which makes the
 //! longest of several writes win.
+//!
+//! A flag has only the counter `watched`. The end is stored in Unix milliseconds, times 1,000. The flag `database`
+//! adds the database's number to that.
+//!
+//! | name | meaning | expires |
+//! |---|---|---|
+//! | `redlock-proxy:met:<pattern>` | A proxy has met one of the pattern's locks on the upstream | a week after that |
+//! | `redlock-proxy:database:<pattern>` | One database has claimed the pattern | at the flag's end |
+//! | `redlock-proxy:echo:<random digits>` | A proxy looks for this flag on the upstream, to learn whether that is a primary | after 10 s |
+//!
+//! Earlier releases have stored counters with these names, which the proxy ignores:
+//!
+//! | name | expires |
+//! |---|---|
+//! | `redlock-proxy:switch:<pattern>` | after a year |
+//! | `redlock-proxy:mark:<pattern>`, `redlock-proxy:in-use:<upstream>:<pattern>` | at the flag's end |
+//! | `redlock-proxy:patterns:<upstream>`, and the same followed by `:<digest>` | at the flag's end |
+//! | `redlock-proxy:trial` | after 1 ms |
 
 use std::time::Duration;
 

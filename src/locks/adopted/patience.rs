@@ -3,6 +3,9 @@
 //! A round waits for its quorum for as long as votes count. A command that has had no effect is then retried: a holder's
 //! for as long as its lock can be alive, and any other only through a short stall. The lock may get another holder
 //! meanwhile, so a command ends only a grant that [precedes](Precedence) its arrival.
+//!
+//! A renewal or release is retried for the lock's last ttl if this proxy set it, and otherwise for `max_ttl_ms`. An acquisition
+//! or read is retried for 10 s, if the primaries are silent rather than down.
 
 use std::pin::pin;
 use std::ptr;

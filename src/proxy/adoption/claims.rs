@@ -2,6 +2,9 @@
 //!
 //! The first database that locks *claims* the pattern with a flag, for as long as its locks may last. Those of the others live
 //! on the upstream meanwhile.
+//!
+//! A claim ends twice `max_ttl_ms` after the database's last lock, plus the ttl of a long one. Without shadows, the other
+//! databases' locks are refused.
 
 use std::sync::Arc;
 use std::time::Duration;

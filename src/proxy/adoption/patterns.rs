@@ -1,7 +1,19 @@
-//! The patterns that this proxy has or follows, and the task that keeps their [`Usage`] in step with the listing on the primaries.
+//! Tracks which key patterns are adopted, by this proxy or by any other.
 //!
-//! An entry of the listing is a letter and a pattern: `s` while locks with shadows may be held, `u` likewise for those without, and
-//! `r` while a proxy without shadows runs.
+//! Proxies are reconfigured one at a time, so a holder's next command may reach a proxy that lacks its lock's pattern. Each
+//! proxy therefore writes its patterns to a sorted set on the primaries, the *listing*, and a background task reads those of
+//! the others. From the listing and the configuration, a pattern's [`Usage`] decides whether its keys are relayed or served.
+//!
+//! An entry of the listing is a letter, followed by the pattern:
+//!
+//! | letter | meaning |
+//! |---|---|
+//! | `s` | Locks with shadows may be held |
+//! | `u` | Locks without shadows may be held |
+//! | `r` | A proxy that adopts the pattern without shadows is running |
+//!
+//! An entry lasts for 2 × (`max_ttl_ms` + 20 s), or for 30 s if its letter is `r`. A proxy writes it every 10 s while it adopts the
+//! pattern, renews one of its locks, or knows of a long one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! A cluster client asks for the slot map and then connects to the nodes directly. It takes its locks there, past the
 //! proxy, and is not excluded by the adopted locks of other clients.
+//!
+//! If the proxy lacks the upstream's password, it detects that mode only at a client's first `CLUSTER` command.
 
 use std::io;
 use std::sync::Arc;

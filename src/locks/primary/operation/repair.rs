@@ -1,4 +1,23 @@
 //! *Repair*: one [`RepairStep`] for a record of any kind.
+//!
+//! # Stored keys
+//!
+//! Repairs, grace periods and clock steps use keys that begin with `redlock-proxy:repair:`. A hash in a name is an XXH64 in 16 hex
+//! digits. The hash of a lock's name has the seed 0, and is the seed of the other hashes. A token's *grant* is the first 14 of its 40
+//! hex digits.
+//!
+//! | rest of the key | value | expires |
+//! |---|---|---|
+//! | `<hash of the grant>` | `<id> <marker>`: the guard that one repair holds. A rescue's ID is negative | 5 s after the repair's wait |
+//! | `<hash of the owner>` | a copy of that guard, if the lock has an owner | with the guard |
+//! | `<hash of the grant>` | `ended`: the tombstone of a released grant or of a stray | after the grant's records. After a slow `RUNLOCK`, in 2 × `node_timeout_ms`; in a grace period, after a quarantine and 5 s |
+//! | `<hash of the token>` | `<id> <marker> <ms left>`: the guard of a stray's deletion | within 500 ms |
+//! | `<epoch>` | the number of locks reclaimed in this grace period | with the grace period |
+//! | `<epoch>:<hash of the token>` | `held` if that lock was reclaimed, or `ended` if it was released | with the grace period |
+//! | `<epoch>:key:<hash of the name>` | the token that has reclaimed this key, or `shared` | with the grace period |
+//! | `grace-needed` | `1`, while some proxy has no quorum without this member's grace period | after 5 s |
+//! | `clock-step` | how far a majority's clocks have stepped, in milliseconds, or 1000000000 for a step of over 2 s | after one quarantine |
+//! | `clock-report` | `<from> <to> <other> <state>`: the step happened between these Unix times, in milliseconds. The state is `open` or `refuted`, and `<other>` is the gain that remains if the step is refuted | with the step |
 
 use std::time::Duration;
 
