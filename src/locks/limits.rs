@@ -107,29 +107,25 @@ pub const REFILL_WAIT_MS: RangeInclusive<u64> = REFILL_WAIT_MS_DEFAULT..=60_000;
 pub const REFILL_WAIT_MS_DEFAULT: u64 = 500;
 /// The timeout of a `SAVE`.
 pub const SEAL_SAVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of keys that a refill reads per request. The server is blocked while it runs the request.
+/// Bounds on the number of keys per `SCAN` of a refill. The largest blocks a server for about 5 ms.
+pub const REFILL_PAGE: RangeInclusive<usize> = 200..=10_000;
+/// How much longer than a short round trip a refill's request may take before its pages shrink.
+pub const REFILL_REQUEST_WORK: Duration = Duration::from_millis(50);
+/// Number of keys that a refill reads per script call. The server is blocked while it runs the script.
 pub const REFILL_READ_BATCH: usize = 100;
-/// Number of keys per `SCAN` or `MGET` of a refill. It is chosen so that the command takes about as long as reading
-/// `REFILL_READ_BATCH` keys with their ttls.
-pub const REFILL_SCAN_BATCH: usize = REFILL_READ_BATCH * 2;
-/// Number of lock records per write request of a refill. It is chosen so that the write takes about as long as reading
-/// `REFILL_READ_BATCH` keys.
+/// Number of keys per `MGET` of a refill.
+pub const REFILL_MGET_BATCH: usize = REFILL_READ_BATCH * 2;
+/// Number of lock records that a refill writes per script call. It is chosen so that the write takes about as long as
+/// reading `REFILL_READ_BATCH` keys.
 pub const REFILL_WRITE_BATCH: usize = REFILL_READ_BATCH / 2;
-/// For sizing a refill's requests: the number of additional holders of one shared lock that take as long to write as
+/// For sizing a refill's script calls: the number of additional holders of one shared lock that take as long to write as
 /// one record.
 pub const REFILL_READERS_PER_EDIT: usize = 10;
-/// A refill's read request takes no further key once it has read this many holders of shared locks. It never splits a
-/// lock, so it may read up to `REFILL_READERS` more.
+/// A refill's script takes no further key once it has read this many holders of shared locks. It may read up to
+/// `REFILL_READERS` more.
 pub const REFILL_READERS_PER_READ: usize = 1_000;
 /// Maximum number of connections from one refill to one primary.
 pub const REFILL_CONNECTIONS: usize = 4;
-/// Average interval between a refill's requests. Sixteen requests copy 200 locks, so 100,000 locks are allowed 3.5 s.
-pub const REFILL_REQUEST_INTERVAL: Duration = Duration::from_micros(440);
-/// A refill of more locks than this is allowed no more time, so its requests follow each other more closely.
-pub const REFILL_PACED_LOCKS: u32 = 100_000;
-/// Maximum lag behind its request schedule that a refill tries to catch up on. Whatever stalled it has also stalled
-/// lock operations, which have priority.
-pub const REFILL_MAX_LAG: Duration = REFILL_REQUEST_INTERVAL.saturating_mul(8);
 /// Pause between requests while a refill is still waiting to begin, and only counts and checks keys.
 pub const REFILL_COUNT_PAUSE: Duration = Duration::from_millis(1);
 /// Interval at which a refill publishes its progress. A proxy that cannot run the refill, for example because another
@@ -154,8 +150,6 @@ pub const REFILL_RETRY_FIRST: Duration = Duration::from_millis(10);
 /// The backoff at which a refill stops waiting for its sources to agree on an adopted lock. By then it has read the key
 /// five times in 150 ms.
 pub const REFILL_BLOCKER_DELAY: Duration = Duration::from_millis(160);
-/// Number of keys per `SCAN` of an intact member. It does not vote meanwhile, so no lock waits for the call.
-pub const RESUME_SCAN_BATCH: usize = 4_000;
 /// How often an intact member retries without a backoff. The links need two timeouts to notice a silent member.
 pub const RESUME_RETRIES: usize = 3;
 /// Maximum backoff before a refill reads again the keys on which its sources disagree.
@@ -164,18 +158,14 @@ pub const REFILL_RETRY_MAX: Duration = Duration::from_secs(1);
 pub const REFILL_DISPUTES: usize = 10_000;
 /// Maximum number of holders of a disputed shared lock that a refill remembers from one read of a source to the next.
 pub const REFILL_DISPUTED_READERS: usize = 100;
-/// Maximum number of holders of one shared lock that a refill copies. If a lock has more, the refill waits, and the
-/// primary stays quarantined.
+/// Number of holders of one shared lock that a refill reads per script call.
 pub const REFILL_READERS: usize = 10_000;
 /// Maximum size of a reply that a refill or another background task reads, in bytes. The largest is `CLIENT LIST`,
 /// with up to 500 bytes per client.
 pub const REFILL_REPLY_BYTES: usize = 64 * 1024 * 1024;
-/// Maximum number of key names that a refill remembers, so that it copies a key only once although several primaries
-/// have it. That many take 9 MB.
-pub const REFILL_NAMES_MAX: usize = 450_000;
-/// Minimum capacity of the table of key names with which a refill avoids copying a key twice. It applies however few
-/// locks there are.
-pub const REFILL_NAMES_MIN: usize = 100_000;
+/// Maximum number of key names that a refill or a rehearsal remembers, so that it reads a key only once although several
+/// primaries have it. That many take 130 MB.
+pub const REFILL_NAMES: usize = 5_000_000;
 /// Maximum number of times that a refill rechecks a copied lock because of a take-over on the sources.
 pub const REFILL_SWEEPS: usize = 6;
 /// Estimated time for a refill to copy one lock, used until the actual rate has been measured.
@@ -226,12 +216,6 @@ pub const EVENING_DELAY: Duration = Duration::from_secs(2);
 pub const REHEARSAL_INTERVAL: Duration = Duration::from_secs(30);
 /// A rehearsal reads every key, so the pause after it is this many times its duration.
 pub const REHEARSAL_PAUSE_FACTOR: u32 = 100;
-/// After this long, a rehearsal stops reading a primary whose keys are mostly fencing counters.
-pub const REHEARSAL_COUNTERS_TIME: Duration = Duration::from_secs(10);
-/// Number of keys per `SCAN` while most are fencing counters, of which only the names are read.
-pub const COUNTERS_SCAN_BATCH: usize = 4_000;
-/// How long a rehearsal may read keys.
-pub const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How soon a new obstacle to a restart is logged.
 pub const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The first and the longest wait for a script on a server whose scripts hang.

@@ -5,6 +5,7 @@ mod bounds;
 mod data;
 #[path = "../torture/src/rolling.rs"]
 mod rolling;
+mod scale;
 mod upgrade;
 mod veto;
 mod wait;

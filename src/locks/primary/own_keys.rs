@@ -26,6 +26,8 @@ pub(crate) const INCARNATIONS_KEY: &[u8] = b"redlock-proxy:incarnations";
 /// A majority's clock step. Under [`GUARD_PREFIX`], refills do not take it for a lock.
 const STEP_KEY: &[u8] = b"redlock-proxy:repair:clock-step";
 const STEP_REPORT_KEY: &[u8] = b"redlock-proxy:repair:clock-report";
+/// The prefix of the keys which show that a member has been given another's fencing counters.
+pub(crate) const RECEIPT_PREFIX: &[u8] = b"redlock-proxy:repair:counters:";
 /// The lasting copy of a grace period's marker.
 const GRACE_KEY: &[u8] = b"redlock-proxy:grace";
 /// A lease of the proxies that have no quorum without this member's grace period.

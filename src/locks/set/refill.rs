@@ -54,15 +54,16 @@ mod calls;
 mod census;
 mod dispute;
 mod dry_run;
+mod names;
+mod paging;
 mod partial;
 mod resume;
 pub(super) mod scope;
 pub(super) mod servers;
 pub(super) mod veto;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::hash::{BuildHasher, RandomState};
 use std::mem::discriminant;
 use std::time::Duration;
 
@@ -73,20 +74,21 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use self::census::Census;
 use self::dispute::{Dispute, as_blockers, as_key_blocker, may_succeed};
+use self::names::ScannedNames;
+use self::paging::Scan;
 use self::partial::Retries;
 pub use self::scope::RefillScope;
 pub(crate) use self::scope::is_proxy_token;
 pub use self::scope::is_proxy_token_or_reader;
 use self::scope::{are_readers, may_be_lock};
-use self::servers::{RefillWire, Scan};
+use self::servers::RefillWire;
 use self::veto::VETO_KEY;
 use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::limits::{
-    DRIFT_MARGIN_MS, DRIFT_SPAN, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES, REFILL_NAMES_MAX,
-    REFILL_NAMES_MIN, REFILL_PAUSE_LONGEST, REFILL_POLL, REFILL_READ_BATCH, REFILL_READERS_PER_EDIT,
-    REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY, REFILL_SWEEPS, REFILL_TIME_PER_LOCK,
-    REFILL_WRITE_BATCH, RESUME_RETRIES,
+    DRIFT_MARGIN_MS, DRIFT_SPAN, REFILL_BLOCKER_DELAY, REFILL_COUNT_PAUSE, REFILL_DISPUTES, REFILL_PAUSE_LONGEST,
+    REFILL_POLL, REFILL_READERS_PER_EDIT, REFILL_RETRY_FIRST, REFILL_RETRY_MAX, REFILL_SWEEP_DELAY, REFILL_SWEEPS,
+    REFILL_TIME_PER_LOCK, REFILL_WRITE_BATCH, RESUME_RETRIES,
 };
 use crate::lock::{
     AdoptedRecord, DeleteReason, Drift, FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, PERMIT_PREFIX, RESERVED_PREFIX,
@@ -111,7 +113,7 @@ pub enum Stored {
     Text(Bytes, u64),
     /// A shared lock: each holder's token with its ttl, and then the ttl of the key.
     Set(Vec<(Bytes, u64)>, u64),
-    /// A key of another type, or a set that is too large to read.
+    /// A key of another type.
     Other(u64),
 }
 
@@ -243,15 +245,6 @@ struct Leftover {
     own: Stored,
     /// Whether a source has another token of the same owner. The lock is then rechecked instead of deleted.
     is_outdated: bool,
-}
-
-/// Deduplicates scanned key names: most keys are on every source, but need copying only once.
-///
-/// Names are stored as 128-bit keyed hashes, so collisions are negligible. Once the table is full, further names are
-/// copied once per source. Its capacity is fixed up front, because rehashing would stall all lock operations.
-struct ScannedNames {
-    hashers: [RandomState; 2],
-    seen: HashSet<u128>,
 }
 
 impl Refiller {
@@ -415,8 +408,8 @@ impl Attempt<'_> {
         let Refiller { set, clock, scope, .. } = self.refiller;
         let is_checking = *scope == RefillScope::Proven;
         let nodes = self.sources_and_primary().into_iter().take(if is_checking { usize::MAX } else { 1 });
-        let mut scans: Vec<_> = nodes.map(|node| (Scan::new(node, REFILL_SCAN_BATCH), Vec::new())).collect();
-        let mut checked = ScannedNames::new(0);
+        let mut scans: Vec<_> = nodes.map(|node| (Scan::new(node), Vec::new())).collect();
+        let mut checked = ScannedNames::new();
         let mut suspects = Vec::new();
         while scans.iter().any(|(scan, page)| !scan.is_done() || !page.is_empty()) || !suspects.is_empty() {
             self.report().await?;
@@ -431,8 +424,7 @@ impl Attempt<'_> {
             });
             let (steps, ()) = try_join(try_join_all(steps), self.require_locks(&suspects)).await?;
             suspects.clear();
-            for ((scan, page), (next, found)) in scans.iter_mut().zip(steps) {
-                scan.skim_counters(&next);
+            for ((_, page), (next, found)) in scans.iter_mut().zip(steps) {
                 *page = next;
                 suspects.extend(checked.retain_new(found));
             }
@@ -477,7 +469,7 @@ impl Attempt<'_> {
     }
 
     async fn check_inner_sets(&self) -> Refilled<()> {
-        let mut scan = Scan::new(self.node, REFILL_SCAN_BATCH);
+        let mut scan = Scan::new(self.node);
         loop {
             refuse_inner_sets(&self.refiller.set.scan(&mut scan).await?)?;
             if scan.is_done() {
@@ -490,17 +482,14 @@ impl Attempt<'_> {
     /// Deletes the target's locks that no source has. Such locks come from an old snapshot, or from an earlier attempt
     /// that was abandoned.
     async fn sweep_own(&mut self) -> Refilled<()> {
-        let mut scan = Scan::new(self.node, REFILL_SCAN_BATCH);
+        let mut scan = Scan::new(self.node);
         let mut names = Vec::new();
         while !scan.is_done() || !names.is_empty() {
-            let next = take_full_chunks(&mut names, scan.is_done());
-            let this = &*self;
             let set = &self.refiller.set;
-            let sweep =
-                |names| async move { this.sweep_changed(names, set.strings(this.node, names).await?, &[]).await };
-            let (page, outdated) = try_join(set.scan(&mut scan), try_join_all(read_chunks(&next).map(sweep))).await?;
-            self.add_outdated(outdated.concat());
-            names.extend(page);
+            let sweep = async { self.sweep_changed(&names, set.strings(self.node, &names).await?, &[]).await };
+            let (page, outdated) = try_join(set.scan(&mut scan), sweep).await?;
+            self.add_outdated(outdated);
+            names = page;
             self.report().await?;
         }
         // Exclude the sweep from the measured copy rate.
@@ -508,12 +497,11 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Copies all keys from the sources to the target, pipelined at one round trip per `SCAN` page: while one page is
+    /// Copies all keys from the sources to the target, as a pipeline of `SCAN` pages: while one page is
     /// scanned, the previous one is read, the one before that is written, and an older one is swept.
     async fn copy_all(&mut self) -> Refilled<()> {
-        let mut scans: Vec<_> =
-            self.sources().into_iter().map(|node| (Scan::new(node, REFILL_SCAN_BATCH), 0)).collect();
-        let mut scanned = ScannedNames::new(self.progress.locks);
+        let mut scans: Vec<_> = self.sources().into_iter().map(|node| (Scan::new(node), 0)).collect();
+        let mut scanned = ScannedNames::new();
         let mut names = Vec::new();
         let mut edits = Vec::new();
         let mut disputes = Disputes::new();
@@ -522,7 +510,7 @@ impl Attempt<'_> {
             let due = self.take_due_copies();
             // Locks with many readers take several reads per page. Scanning pauses meanwhile, which bounds the memory.
             let (next, active) = if unread.is_empty() {
-                (take_full_chunks(&mut names, scans.iter().all(|(scan, _)| scan.is_done())), &mut scans[..])
+                (std::mem::take(&mut names), &mut scans[..])
             } else {
                 (unread, &mut scans[..0])
             };
@@ -561,10 +549,8 @@ impl Attempt<'_> {
             self.writes_blockers = backoff.peek() >= REFILL_BLOCKER_DELAY;
             sleep(backoff.next_delay()).await;
             self.blocks_keys = clock.now() > attempts_end;
-            let earlier = std::mem::take(&mut disputes);
-            for names in read_chunks(&earlier.keys().cloned().collect::<Vec<_>>()) {
-                disputes.extend(self.copy(names, &earlier).await?);
-            }
+            let names: Vec<Bytes> = disputes.keys().cloned().collect();
+            disputes = self.copy(&names, &disputes).await?;
             self.progress.disputed = if backoff.peek() == REFILL_RETRY_MAX { disputes.len() as u64 } else { 0 };
             self.progress.copied = self.progress.locks.saturating_sub(count_locks(disputes.keys()));
             self.report().await?;
@@ -676,11 +662,9 @@ impl Attempt<'_> {
     async fn sweep_copies(&self, edits: &[(Bytes, Edit)]) -> Refilled<Vec<Bytes>> {
         let mut records: Vec<_> = edits.iter().filter(|(name, _)| is_record(name)).collect();
         records.dedup_by_key(|(name, _)| name);
-        let sweeps = records.chunks(REFILL_SCAN_BATCH).map(|part| async move {
-            let names: Vec<Bytes> = part.iter().map(|(name, _)| name.clone()).collect();
-            self.sweep_changed(&names, part.iter().map(|(_, edit)| edit.string().cloned()).collect(), edits).await
-        });
-        Ok(try_join_all(sweeps).await?.concat())
+        let (names, own): (Vec<Bytes>, _) =
+            records.iter().map(|(name, edit)| (name.clone(), edit.string().cloned())).unzip();
+        self.sweep_changed(&names, own, edits).await
     }
 
     /// [Sweeps](Self::sweep) these locks, except those whose `own` value a source has too. That is nearly all of them.
@@ -748,15 +732,12 @@ impl Attempt<'_> {
         Ok(missing)
     }
 
-    /// Reads these keys from `node`, in concurrent chunks. Returns one entry per key, which is `None` if its request
-    /// reached the work limit first, so that the key must be read again. The first key is always read.
+    /// Reads these keys from `node`. Returns one entry per key, which is `None` if the work limit came first, so that the
+    /// key must be read again. The first key is always read.
     async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Stored>>> {
-        let read = try_join_all(read_chunks(names).map(|names| self.refiller.set.read(node, names))).await?;
+        let found = self.refiller.set.read(node, names).await?;
         self.report().await?;
-        let padded = read_chunks(names)
-            .zip(read)
-            .flat_map(|(names, found)| found.into_iter().map(Some).chain(std::iter::repeat(None)).take(names.len()));
-        Ok(padded.collect())
+        Ok(found)
     }
 
     /// Like [`read`](Self::read), for several primaries: returns one row per key, with its content on each of `nodes`.
@@ -773,8 +754,7 @@ impl Attempt<'_> {
     }
 
     async fn write(&self, edits: &[(Bytes, Edit)]) -> Refilled<()> {
-        let write = |edits| self.refiller.set.write(&self.order.marker, self.refiller.scope, edits);
-        try_join_all(write_requests(edits).map(write)).await.map(drop)
+        self.refiller.set.write(&self.order.marker, self.refiller.scope, edits).await.map(drop)
     }
 
     /// Fails if this attempt is no longer valid: more sources are now required, or the marker of the target or a source
@@ -837,25 +817,6 @@ impl Leftover {
         }
         self.is_outdated |= deletions.is_empty();
         self.own.text().is_some().then_some(self)
-    }
-}
-
-impl ScannedNames {
-    /// Reserves twice the number of `locks`, to allow for fencing counters and locks acquired meanwhile.
-    fn new(locks: u64) -> Self {
-        let expected = usize::try_from(locks).unwrap_or(usize::MAX).saturating_mul(2);
-        let capacity = expected.clamp(REFILL_NAMES_MIN, REFILL_NAMES_MAX);
-        Self { hashers: Default::default(), seen: HashSet::with_capacity(capacity) }
-    }
-
-    /// Records these scanned names, and returns those that were not seen before.
-    fn retain_new(&mut self, names: Vec<Bytes>) -> impl Iterator<Item = Bytes> {
-        names.into_iter().filter(|name| {
-            let [high, low] = self.hashers.each_ref().map(|hasher| u128::from(hasher.hash_one(name)));
-            let hash = high << 64 | low;
-            let has_capacity = self.seen.len() < self.seen.capacity();
-            if has_capacity { self.seen.insert(hash) } else { !self.seen.contains(&hash) }
-        })
     }
 }
 
@@ -953,7 +914,7 @@ pub fn leftovers(own: &Stored, found: &[Stored]) -> Vec<Edit> {
             for stored in found {
                 match stored {
                     Stored::Set(others, _) => others.iter().for_each(|(token, _)| _ = left.remove(token)),
-                    // This may be a shared lock that has grown too large to read.
+                    // What cannot be read proves nothing.
                     Stored::Other(_) => left.clear(),
                     Stored::Nothing | Stored::Data | Stored::Text(..) => {}
                 }
@@ -977,9 +938,9 @@ fn is_same_group((name, edit): &(Bytes, Edit), (next_name, next): &(Bytes, Edit)
     is_of_reader && discriminant(edit) == discriminant(next) && name == next_name
 }
 
-/// Splits edits into write requests of about equal cost. Consecutive edits of one shared lock's holders share a
+/// Splits edits into script calls of about equal cost. Consecutive edits of one shared lock's holders share a
 /// command, so each after the first counts as only a fraction of an edit.
-fn write_requests(mut edits: &[(Bytes, Edit)]) -> impl Iterator<Item = &[(Bytes, Edit)]> {
+fn write_calls(mut edits: &[(Bytes, Edit)]) -> impl Iterator<Item = &[(Bytes, Edit)]> {
     std::iter::from_fn(move || {
         let mut work = REFILL_READERS_PER_EDIT;
         let further = edits.windows(2).take_while(|pair| {
@@ -997,18 +958,6 @@ fn take_read<T, R>(items: &mut Vec<T>, read: Vec<Option<R>>) -> Vec<(T, R)> {
     let mut is_read = read.iter().map(Option::is_some);
     let done: Vec<T> = items.extract_if(.., |_| is_read.next() == Some(true)).collect();
     done.into_iter().zip(read.into_iter().flatten()).collect()
-}
-
-fn read_chunks<T>(all: &[T]) -> std::slice::Chunks<'_, T> {
-    all.chunks(REFILL_READ_BATCH)
-}
-
-/// Removes and returns the largest multiple of `REFILL_READ_BATCH` key names, leaving the remainder for later; if
-/// `is_last`, returns all. `SCAN` pages vary in length, and a read request for a page's last few names would cost
-/// nearly as much as a full one.
-fn take_full_chunks(names: &mut Vec<Bytes>, is_last: bool) -> Vec<Bytes> {
-    let rest = if is_last { 0 } else { names.len() % REFILL_READ_BATCH };
-    names.drain(..names.len() - rest).collect()
 }
 
 /// Whether a key with this name can be a lock record.
@@ -1031,8 +980,12 @@ fn refuse_inner_sets(names: &[Bytes]) -> Refilled<()> {
 }
 
 fn count_locks<'a>(names: impl IntoIterator<Item = &'a Bytes>) -> u64 {
-    names.into_iter().filter(|name| !name.starts_with(RESERVED_PREFIX) || name.starts_with(PERMIT_PREFIX)).count()
-        as u64
+    names.into_iter().filter(|name| is_lock_name(name)).count() as u64
+}
+
+/// Whether this is the name of a lock or a permit, rather than one of the proxy's other keys.
+fn is_lock_name(name: &[u8]) -> bool {
+    !name.starts_with(RESERVED_PREFIX) || name.starts_with(PERMIT_PREFIX)
 }
 
 impl RefillStatus {

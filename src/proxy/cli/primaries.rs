@@ -28,7 +28,7 @@ use super::failover::Proxies;
 use super::proxy::{Fields, Proxy, duration, not_a_proxy, printable, table, with_proxies};
 use super::{Exit, log, print};
 use crate::config::{Address, Endpoint};
-use crate::limits::{PING_TIMEOUT, REHEARSAL_TIMEOUT};
+use crate::limits::PING_TIMEOUT;
 
 /// It lacks the prefix `REDLOCK_PROXY_`, under which a proxy rejects unknown names.
 const ACCEPT_VARIABLE: &str = "REDLOCK_ACCEPT";
@@ -42,6 +42,8 @@ const REMIND_AFTER: Duration = Duration::from_secs(30);
 /// Timeout for one `RPRIMARIES APPLY` or `RPRIMARIES BEGIN` request, for which the proxy makes several round trips to
 /// the primaries.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// A check reads all keys, and may have to wait for another that does. This suffices for tens of millions.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs `redlock-proxy primaries`. Without the action `apply` or `begin`, it prints the state of the primaries, and
 /// exits with 0 if one of them can be restarted without losing the quorum, and with 1 if not.
@@ -251,8 +253,7 @@ impl fmt::Display for Set {
 /// Fetches the state of the primaries, and the proxy's judgement of a restart.
 async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
     let mut proxy = Proxy::connect(proxy).await?;
-    // The request may have to wait for another rehearsal.
-    let checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], 2 * REHEARSAL_TIMEOUT + STEP_TIMEOUT).await?;
+    let checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], CHECK_TIMEOUT).await?;
     let Answer::Array(checked) = checked else { return Err(not_a_proxy()) };
     let obstacles = checked.iter().map(obstacle).collect::<io::Result<_>>()?;
 

@@ -271,7 +271,7 @@ impl Generator {
             "negotiate" | "mark" | "seal" | "record_evictions" => return self.bookkeeping_call(name, &marker),
             "refill_read" => (
                 &["a", "b", "members"],
-                &["members", "4096", self.random.pick(&["2", "10000"]), self.random.pick(&["1", "1000"])],
+                &["members", "4096", self.random.pick(&["1", "2", "10000"]), self.random.pick(&["1", "1000"]), "-inf"],
             ),
             "refill_write" => {
                 let head = words(&[&marker, self.random.pick(&["", "fence:"]), "4096"]);

@@ -30,7 +30,7 @@ async fn restart_one(options: &RunOptions, locks: usize) -> (String, bool) {
     // Further worker threads add memory that would be counted against the locks.
     let (mut fleet, proxy) = start(options, 1).await;
     let began = Instant::now();
-    let crowd = Crowd::gather(&proxy, locks).await;
+    let crowd = Crowd::gather(&proxy, locks, TTL).await;
     let took = began.elapsed();
     let half = Duration::from_secs(30 * options.minutes);
     sleep(half).await;
@@ -68,7 +68,7 @@ async fn repair_and_restart_all(options: &RunOptions) -> (String, bool) {
     while proxy.counter("primaries_voting").await == 3 {
         sleep(POLL).await;
     }
-    let crowd = Crowd::gather(&proxy, RECLAIMED).await;
+    let crowd = Crowd::gather(&proxy, RECLAIMED, TTL).await;
     fleet[2].resume();
     sleep(TTL).await;
     // Only a repaired lock has a quorum without this primary.
@@ -104,7 +104,7 @@ async fn ask_for_too_many(options: &RunOptions) -> (String, bool) {
     )
 }
 
-async fn start(run: &RunOptions, worker_threads: usize) -> (Fleet, Proxy) {
+pub(crate) async fn start(run: &RunOptions, worker_threads: usize) -> (Fleet, Proxy) {
     let fleet = Fleet::start(run.kind, 3).await;
     let options = ProxyOptions::new(fleet.addresses()).set("worker_threads", worker_threads).await_ready();
     let options = run.settings.iter().fold(options, |options, (key, value)| options.set(key, value));
@@ -112,19 +112,19 @@ async fn start(run: &RunOptions, worker_threads: usize) -> (Fleet, Proxy) {
 }
 
 #[derive(Default)]
-struct Crowd {
+pub(crate) struct Crowd {
     clients: Vec<ByteClient>,
     asked: usize,
-    held: usize,
+    pub(crate) held: usize,
 }
 
 impl Crowd {
     /// Takes `locks` locks, evenly over one renewal interval if the proxy keeps up.
-    async fn gather(proxy: &Proxy, locks: usize) -> Self {
+    pub(crate) async fn gather(proxy: &Proxy, locks: usize, ttl: Duration) -> Self {
         let (mut crowd, began) = (Self::default(), Instant::now());
         while crowd.held < locks && began.elapsed() < Duration::from_secs(120) {
-            sleep((TTL / 3).mul_f64(crowd.held as f64 / locks as f64).saturating_sub(began.elapsed())).await;
-            crowd.ask(proxy, PER_CONNECTION.min(locks - crowd.held), TTL).await;
+            sleep((ttl / 3).mul_f64(crowd.held as f64 / locks as f64).saturating_sub(began.elapsed())).await;
+            crowd.ask(proxy, PER_CONNECTION.min(locks - crowd.held), ttl).await;
         }
         crowd
     }

@@ -42,6 +42,7 @@ mod oracles;
 mod plan;
 mod programs;
 mod record;
+mod million;
 mod report;
 mod rig;
 mod rolling;
@@ -87,7 +88,7 @@ struct Arguments {
     /// Plays one light routine round with only these events, named as in the report and separated by commas
     #[arg(long)]
     events: Option<routine::Selection>,
-    /// With --only crowd: the number of session locks
+    /// With --only crowd or million: the number of locks
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
     locks: u32,
     /// A setting of the proxies; with quarantine=off, locks are held twice, and that must be found
@@ -121,6 +122,8 @@ enum Only {
     Adopted,
     /// Many session locks on one proxy through restarts, and then more than it can keep
     Crowd,
+    /// A million session locks and long locks on one proxy, through a rolling restart of the primaries
+    Million,
     /// One failure at a time, under contended locks of every kind. No client may be harmed
     Routine,
 }
@@ -154,7 +157,7 @@ fn main() -> ExitCode {
         Some(Only::Failover) => FaultMix::OnlyReplacements,
         Some(Only::Sentinel) => FaultMix::OnlySentinels(arguments.failovers),
         Some(Only::Cluster) => FaultMix::OnlyCluster,
-        Some(Only::Crowd | Only::Routine) | None => FaultMix::All,
+        Some(Only::Crowd | Only::Million | Only::Routine) | None => FaultMix::All,
     };
     let only = arguments.only.and_then(|only| only.to_possible_value());
     let only = only.map_or_default(|only| format!(" ONLY={}", only.get_name()));
@@ -218,6 +221,11 @@ async fn run_and_report(
             let (findings, has_passed) = crowd::run(options, locks as usize).await;
             let outcome = Outcome::passed_if(has_passed);
             (head("Many locks", &report.setting, outcome) + &findings, outcome)
+        }
+        Some(Only::Million) => {
+            let (findings, has_passed) = million::run(options, locks as usize).await;
+            let outcome = Outcome::passed_if(has_passed);
+            (head("A million locks", &report.setting, outcome) + &findings, outcome)
         }
         Some(Only::Routine) => {
             let (findings, outcome) = Box::pin(routine::run(options, span)).await;
@@ -292,7 +300,7 @@ fn first_line(program: &str, arguments: &[&str]) -> String {
 /// Returns the variables of `make torture` that repeat the run's size and first round.
 fn size_variables(arguments: &Arguments) -> String {
     let size = match arguments.only {
-        Some(Only::Crowd) => format!(" LOCKS={}", arguments.locks),
+        Some(Only::Crowd | Only::Million) => format!(" LOCKS={}", arguments.locks),
         _ if arguments.load < 100 => format!(" LOAD={}", arguments.load),
         _ => String::new(),
     };

@@ -85,7 +85,7 @@ pub(crate) async fn restart_all(fleet: &mut Fleet, proxy: &Proxy, load: Load) ->
     )
 }
 
-async fn call_all(proxy: &Proxy, commands: impl Iterator<Item = Vec<u8>>) -> Vec<Value> {
+pub(crate) async fn call_all(proxy: &Proxy, commands: impl Iterator<Item = Vec<u8>>) -> Vec<Value> {
     let (mut client, mut replies) = (proxy.connect().await, Vec::new());
     for part in commands.collect::<Vec<_>>().chunks(50) {
         client.send_raw(part.concat()).await;

@@ -3,33 +3,47 @@
 -- A script blocks its server, so the work is bounded, and a string's length is checked before it is read.
 --
 -- KEYS    the keys
--- ARGV    the one key that is read although it has no expiry, the maximum length of a string, the maximum size of a
---         set, and the number of readers after which no further key is read
+-- ARGV    the one key that is read although it has no expiry, the maximum length of a string, the number of readers
+--         that are read of one key, the number after which no further key is read, and the first expiry to read
 -- Result  two elements for each key that was read, which is at least the first. One is its remaining ttl. The other is
---         its string, its readers with their remaining ttls, or one of the codes below
+--         its string, one of the codes below, or its readers with their remaining ttls. If there are more readers,
+--         the expiry at which to continue follows those
 
 local is_error = require('lib.is_error')
 local now_ms = require('lib.now_ms')
 
 local ABSENT = 0
--- Another type, or a set that is too large or not a lock.
+-- Another type, or a set that is not a lock.
 local OTHER = 1
 -- A key without an expiry, or a string that is too long.
 local DATA = 2
 
-local lasting_key, max_length, max_size, budget = ARGV[1], tonumber(ARGV[2]), ARGV[3], tonumber(ARGV[4])
+local lasting_key, first_expiry = ARGV[1], ARGV[5]
+local max_length, page_size, budget = tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
+
+-- Returns the next readers with their expiries, and where to continue. Readers with one expiry stay together.
+local function next_readers(key)
+  local unread = redis.call('zcount', key, first_expiry, '+inf')
+  if unread == 0 then return {} end
+  if unread <= page_size then return redis.call('zrange', key, -unread, -1, 'withscores') end
+
+  local last = page_size - unread - 1
+  local next_expiry = math.floor(redis.call('zrange', key, last, last, 'withscores')[2]) + 1
+  local later = redis.call('zcount', key, next_expiry, '+inf')
+  return redis.call('zrange', key, -unread, -later - 1, 'withscores'), later > 0 and next_expiry or nil
+end
 
 local function read_set(key, key_ttl)
   local first = redis.pcall('zrange', key, 0, 0)[1]
   if not first or #first > max_length or first:sub(-#'.shared') ~= '.shared' then return OTHER end
-  if redis.call('zrange', key, max_size, max_size)[1] then return OTHER end
-  local found = redis.call('zrange', key, 0, -1, 'withscores')
+  local found, next_expiry = next_readers(key)
   local now, floor, max, min = now_ms(), math.floor, math.max, math.min
   for i = 2, #found, 2 do
     local expiry = tonumber(found[i]) or 0
     found[i] = floor(max(0, min(key_ttl, expiry - now)))
   end
   budget = budget - #found / 2
+  found[#found + 1] = next_expiry
   return found
 end
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::health::{Cause, Obstacle};
-use crate::limits::{OBSTACLE_LOG_INTERVAL, REHEARSAL_INTERVAL, REHEARSAL_PAUSE_FACTOR, REHEARSAL_TIMEOUT};
+use crate::limits::{OBSTACLE_LOG_INTERVAL, REHEARSAL_INTERVAL, REHEARSAL_PAUSE_FACTOR};
 use crate::lock::{NodeId, Resource, Token};
 use crate::net::naming_command;
 use crate::primary::link::Settings;
@@ -182,21 +182,19 @@ impl Primaries {
         // A cancelled rehearsal may have left connections to servers that are gone.
         refiller.set.show(None);
         let census = Census::new(voters);
-        let outcome = timeout(REHEARSAL_TIMEOUT, refiller.rehearse(voters, quarantine, Some(&census))).await;
+        let outcome = refiller.rehearse(voters, quarantine, Some(&census)).await;
         refiller.set.show(None);
-        let reason = match &outcome {
-            Ok(Ok(())) => return Ok(census.uneven()),
-            Ok(Err(error)) => format!("{error}{}", error.remedy()),
-            Err(_) => "reading the keys takes too long; give the locks servers of their own".to_owned(),
-        };
-        let cause = if outcome == Ok(Err(RefillError::Off)) { Cause::RefillOff } else { Cause::NoRefill };
+        let Err(error) = outcome else { return Ok(census.uneven()) };
+
+        let cause = if error == RefillError::Off { Cause::RefillOff } else { Cause::NoRefill };
+        let reason = format!("{error}{}", error.remedy());
         let seconds = quarantine.as_millis().div_ceil(1_000);
         let obstacle = cause.because(format!("a restarted primary would not vote for {seconds} s: {reason}"));
         // Every user may read the finding, so only the log names the key.
-        if let Ok(Err(error @ RefillError::UnprovenKey(..))) = &outcome
+        if let Some(key) = refiller.set.logged_key(&error)
             && self.rehearsals.finding().as_ref() != Some(&obstacle)
         {
-            tracing::warn!(target: LOG_TARGET, key = refiller.set.logged_key(error), "this key would prevent a refill");
+            tracing::warn!(target: LOG_TARGET, key, "this key would prevent a refill");
         }
         Err(obstacle)
     }

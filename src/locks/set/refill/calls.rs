@@ -10,14 +10,44 @@ use crate::primary::scripts::{REFILL_CLAIM, REFILL_FINISH, REFILL_READ, REFILL_W
 use crate::primary::{Marker, MarkerState};
 use crate::protocol::{Answer, write_bulk};
 
-pub(super) fn read(keys: &OwnKeys, names: &[&Bytes]) -> BytesMut {
-    let limits = [HOLDER_BYTES, REFILL_READERS, REFILL_READERS_PER_READ].map(|limit| limit.to_string().into_bytes());
-    keys.call(&REFILL_READ, names, &[&[keys.full(Resource::of_change().as_bytes())][..], &limits].concat())
+/// What a [`read`] has found under one key.
+pub(super) struct Read {
+    pub(super) stored: Stored,
+    /// The expiry from which on readers have yet to be read, on the server's clock.
+    pub(super) continues_at: Option<i64>,
 }
 
-/// Parses one key's remaining ttl (`left`) and content (`found`) from the reply to the [`read`] call. Returns `None`
-/// if they are malformed.
-pub(super) fn parse_read(left: &Answer, found: Answer) -> Option<Stored> {
+/// Returns the call that reads these keys. It skips the readers that expire before `from`.
+pub(super) fn read(keys: &OwnKeys, names: &[&Bytes], from: Option<i64>) -> BytesMut {
+    let mut arguments = vec![keys.full(Resource::of_change().as_bytes())];
+    arguments.extend([HOLDER_BYTES, REFILL_READERS, REFILL_READERS_PER_READ].map(|it| it.to_string().into_bytes()));
+    arguments.push(from.map_or("-inf".into(), |expiry| expiry.to_string().into_bytes()));
+    keys.call(&REFILL_READ, names, &arguments)
+}
+
+/// Parses the reply to a [`read`], which covers at least one key. Returns `None` if it is malformed.
+pub(super) fn parse_reads(answer: Answer) -> Option<Vec<Read>> {
+    let Answer::Array(elements) = answer else { return None };
+    let mut elements = elements.into_iter();
+
+    let mut reads = Vec::new();
+    while let Some((left, mut found)) = elements.next().zip(elements.next()) {
+        let continues_at = take_continuation(&mut found);
+        reads.push(Read { stored: parse_stored(&left, found)?, continues_at });
+    }
+    Some(reads).filter(|reads| !reads.is_empty())
+}
+
+/// Removes the expiry that follows an incomplete list of readers.
+fn take_continuation(found: &mut Answer) -> Option<i64> {
+    let Answer::Array(members) = found else { return None };
+    let is_odd = members.len() % 2 == 1;
+    let Answer::Integer(expiry) = members.pop_if(|_| is_odd)? else { return None };
+    Some(expiry)
+}
+
+/// Parses one key's remaining ttl (`left`) and content (`found`).
+fn parse_stored(left: &Answer, found: Answer) -> Option<Stored> {
     let millis = |left: &Answer| {
         if let Answer::Integer(left) = left { Some(u64::try_from(*left).unwrap_or(0)) } else { None }
     };
@@ -39,22 +69,22 @@ pub(super) fn parse_read(left: &Answer, found: Answer) -> Option<Stored> {
     }
 }
 
-/// Returns the call that applies `edits`, and the name of the key for each character of its result.
+/// Appends the call that applies `edits`, and returns the name of the key for each character of its result.
 pub(super) fn write<'a>(
     keys: &OwnKeys,
     marker: &Marker,
     scope: RefillScope,
     edits: &'a [(Bytes, Edit)],
-) -> (BytesMut, Vec<&'a Bytes>) {
+    call: &mut BytesMut,
+) -> Vec<&'a Bytes> {
     let groups = || edits.chunk_by(is_same_group);
     let names: Vec<&Bytes> = groups().map(|group| &group[0].0).collect();
-    let mut call = BytesMut::new();
-    keys.encode_eval(&REFILL_WRITE, 1 + names.len(), 3 + 2 * names.len() + 2 * edits.len(), &mut call);
-    keys.encode_keys(&[MARKER_KEY], &mut call);
-    keys.encode_keys(&names, &mut call);
-    write_bulk([&marker.encode()[..]], &mut call);
-    keys.encode_keys(&[if scope == RefillScope::Everything { b"" } else { RESERVED_PREFIX }], &mut call);
-    encode_number(HOLDER_BYTES, &mut call);
+    keys.encode_eval(&REFILL_WRITE, 1 + names.len(), 3 + 2 * names.len() + 2 * edits.len(), call);
+    keys.encode_keys(&[MARKER_KEY], call);
+    keys.encode_keys(&names, call);
+    write_bulk([&marker.encode()[..]], call);
+    keys.encode_keys(&[if scope == RefillScope::Everything { b"" } else { RESERVED_PREFIX }], call);
+    encode_number(HOLDER_BYTES, call);
     for group in groups() {
         for (index, (_, edit)) in group.iter().enumerate() {
             let mut digits = itoa::Buffer::new();
@@ -71,14 +101,14 @@ pub(super) fn write<'a>(
                 Edit::DeleteReader(token, _) => ("leave", token, 0),
             };
             if index == 0 {
-                write_bulk([kind.as_bytes()], &mut call);
-                encode_number(group.len(), &mut call);
+                write_bulk([kind.as_bytes()], call);
+                encode_number(group.len(), call);
             }
-            encode_number(life_ms, &mut call);
-            write_bulk([value], &mut call);
+            encode_number(life_ms, call);
+            write_bulk([value], call);
         }
     }
-    (call, names)
+    names
 }
 
 /// Takes or renews the claim of the proxy `id` for `life_ms`.

@@ -48,10 +48,6 @@ impl Census {
         Self { voters: voters.iter().copied().collect(), seen: Mutex::default() }
     }
 
-    pub(super) fn voters(&self) -> NodeSet {
-        self.voters
-    }
-
     pub(super) fn enter(&self, node: NodeId, key: &[u8], record: &[u8]) {
         let Some((name, token)) = parse(key, record) else { return };
 
@@ -110,10 +106,6 @@ impl Census {
 
     pub(super) fn note_data(&self, node: NodeId) {
         self.seen.lock().with_data.insert(node);
-    }
-
-    pub(super) fn has_data(&self, node: NodeId) -> bool {
-        self.seen.lock().with_data.contains(node)
     }
 
     /// Notes that an entered key has no expiry, and so is no record.

@@ -59,7 +59,7 @@ pub(super) fn as_blockers(found: &[Stored]) -> Option<Vec<Stored>> {
 }
 
 /// Settles any disagreement: returns a [`KEY_BLOCKER`] that outlasts everything that was `found`. Returns `None` if a key
-/// could not be read, and so may be a healthy shared lock with very many readers.
+/// has a type that no lock has.
 pub(super) fn as_key_blocker(found: &[Stored]) -> Option<Stored> {
     let longest_ms = found.iter().try_fold(0, |longest_ms: u64, stored| match stored {
         Stored::Text(_, left_ms) | Stored::Set(_, left_ms) => Some(longest_ms.max(*left_ms)),

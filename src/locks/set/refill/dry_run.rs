@@ -4,14 +4,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use futures_util::{TryStreamExt, stream};
 use tokio::time::sleep;
 
-use super::{Census, RefillError, Refilled, Refiller, Scan, Stored, is_proxy_token, read_chunks, refuse_inner_sets};
-use crate::limits::{EVENING_PAUSE_FACTOR, LASTING_RECORD, RECORD_MS, REFILL_SCAN_BATCH, REHEARSAL_COUNTERS_TIME};
-use crate::lock::{NodeId, PERMIT_PREFIX, RESERVED_PREFIX};
+use super::{
+    Census, RefillError, Refilled, Refiller, Scan, ScannedNames, Stored, is_lock_name, is_proxy_token,
+    refuse_inner_sets,
+};
+use crate::limits::{EVENING_PAUSE_FACTOR, LASTING_RECORD, RECORD_MS, REFILL_CONNECTIONS, REFILL_PAGE};
+use crate::lock::NodeId;
 
+/// The `PTTL` of a key that does not exist.
+const ABSENT: i64 = -2;
 /// The `PTTL` of a key without an expiry.
 const NO_EXPIRY: i64 = -1;
+
+/// A record on one voter, and the index of its key in the page.
+type Record = (usize, Bytes);
+
+/// The scans of all voters.
+struct Scans {
+    scans: Vec<Scan>,
+    seen: ScannedNames,
+}
 
 impl Refiller {
     /// Returns the error at which a refill of any of these voters would stop. Enters their records in `census`.
@@ -22,7 +37,12 @@ impl Refiller {
         census: Option<&Census>,
     ) -> Refilled<()> {
         self.set.check_vetoes(voters).await?;
-        try_join_all(voters.iter().map(|node| self.check_keys(*node, quarantine, census))).await?;
+
+        // One connection to each voter scans, while the others read the pages before.
+        let scans = Scans { scans: voters.iter().copied().map(Scan::new).collect(), seen: ScannedNames::new() };
+        let pages = stream::try_unfold(scans, |scans| self.next_page(scans));
+        let check = |names| self.check_page(voters, names, quarantine, census);
+        pages.try_for_each_concurrent(REFILL_CONNECTIONS - 1, check).await?;
 
         let Some(census) = census else { return Ok(()) };
         try_join_all(voters.iter().map(|node| self.check_expiries(*node, quarantine, census))).await.map(drop)
@@ -36,12 +56,12 @@ impl Refiller {
         };
 
         for node in voters {
-            let mut scan = Scan::new(*node, REFILL_SCAN_BATCH);
+            let mut scan = Scan::new(*node);
             while !scan.is_done() {
                 let began = self.clock.now();
                 let mut names = self.set.scan(&mut scan).await?;
-                names.retain(|name| !name.starts_with(RESERVED_PREFIX) || name.starts_with(PERMIT_PREFIX));
-                if !names.is_empty() && self.set.ttls(*node, &names).await?.into_iter().any(is_long) {
+                names.retain(|name| is_lock_name(name));
+                if self.set.ttls(*node, &names).await?.into_iter().any(is_long) {
                     return Ok(true);
                 }
                 if !scan.is_done() {
@@ -54,7 +74,7 @@ impl Refiller {
 
     /// Finds the uneven keys that are long locks, or last longer than any record.
     async fn check_expiries(&self, node: NodeId, quarantine: Duration, census: &Census) -> Refilled<()> {
-        for names in census.incomplete_on(node).chunks(REFILL_SCAN_BATCH) {
+        for names in census.incomplete_on(node).chunks(*REFILL_PAGE.end()) {
             for (name, ttl_ms) in names.iter().zip(self.set.ttls(node, names).await?) {
                 match u64::try_from(ttl_ms) {
                     _ if ttl_ms == NO_EXPIRY => census.note_lasting(node, name),
@@ -69,96 +89,86 @@ impl Refiller {
         Ok(())
     }
 
-    async fn check_keys(&self, node: NodeId, quarantine: Duration, census: Option<&Census>) -> Refilled<()> {
-        let enough = self.clock.now().after(REHEARSAL_COUNTERS_TIME);
-        let mut scan = Scan::new(node, REFILL_SCAN_BATCH);
-        while !scan.is_done() {
-            let mut names = self.set.scan(&mut scan).await?;
-            refuse_inner_sets(&names)?;
-            let has_counters = scan.skim_counters(&names);
-
-            names.retain(|name| !name.starts_with(RESERVED_PREFIX) || name.starts_with(PERMIT_PREFIX));
-            self.check_page(node, names, quarantine, census).await?;
-
-            // No number of counters is an obstacle, and the operator could do nothing about them.
-            if has_counters && self.clock.now() > enough {
-                break;
-            }
+    /// Returns the names of further locks, of which any voter has a key.
+    async fn next_page(&self, mut state: Scans) -> Refilled<Option<(Vec<Bytes>, Scans)>> {
+        if state.scans.iter().all(Scan::is_done) {
+            return Ok(None);
         }
-        Ok(())
+
+        let mut names = try_join_all(state.scans.iter_mut().map(|scan| self.set.scan(scan))).await?.concat();
+        refuse_inner_sets(&names)?;
+        names.retain(|name| is_lock_name(name));
+        Ok(Some((state.seen.retain_new(names).collect(), state)))
     }
 
+    /// Reads each key from all voters at once, so that a renewal is unlikely to come in between, and the census has to remember
+    /// only the records that some voter lacks.
     async fn check_page(
         &self,
-        node: NodeId,
+        voters: &[NodeId],
         names: Vec<Bytes>,
         quarantine: Duration,
         census: Option<&Census>,
     ) -> Refilled<()> {
-        let mut records = Vec::new();
-        let values = self.set.strings(node, &names).await?;
-        let mut suspects = Vec::new();
-        for (name, value) in names.into_iter().zip(values) {
-            match value {
-                Some(token) if is_proxy_token(&token) => records.push((name, token)),
-                Some(_) if self.scope.trusts(&name) => {}
-                _ => suspects.push(name),
-            }
-        }
-
-        let mut absent_or_lasting = Vec::new();
-        while let Some(chunk) = read_chunks(&suspects).next() {
-            let found = self.set.read(node, chunk).await?;
-            for (name, stored) in suspects.drain(..found.len()).zip(found) {
-                match &stored {
-                    Stored::Text(token, _) if is_proxy_token(token) => records.push((name.clone(), token.clone())),
-                    Stored::Set(readers, _) => records.extend(readers.iter().map(|it| (name.clone(), it.0.clone()))),
-                    Stored::Nothing if !self.scope.trusts(&name) => absent_or_lasting.push(name.clone()),
-                    _ => {}
-                }
-                if self.scope.first_foreign(&name, &[stored], quarantine).is_some() {
-                    return Err(self.set.unproven(node, &name));
-                }
-            }
-        }
-
+        let ttls = try_join_all(voters.iter().map(|node| self.set.ttls(*node, &names))).await?;
+        let reads = voters.iter().zip(&ttls).map(|(node, ttls)| self.read_records(*node, &names, ttls, quarantine));
+        let records = try_join_all(reads).await?;
         let Some(census) = census else { return Ok(()) };
-        if !absent_or_lasting.is_empty()
-            && !census.has_data(node)
-            && self.set.ttls(node, &absent_or_lasting).await?.contains(&NO_EXPIRY)
-        {
-            census.note_data(node);
-        }
-        self.enter_records(node, &records, quarantine, census).await
-    }
 
-    /// Each record is a key and a token.
-    async fn enter_records(
-        &self,
-        node: NodeId,
-        records: &[(Bytes, Bytes)],
-        quarantine: Duration,
-        census: &Census,
-    ) -> Refilled<()> {
-        for (name, token) in records {
-            census.enter(node, name, token);
-        }
-
-        // A renewal may come between two scans, so the first voter's scan reads every voter's expiries at once.
-        if records.is_empty() || census.voters().iter().next() != Some(node) {
-            return Ok(());
-        }
-        let keys = || records.chunk_by(|(one, _), (other, _)| one == other);
-        let names: Vec<Bytes> = keys().map(|records| records[0].0.clone()).collect();
-        let ttls = try_join_all(census.voters().iter().map(|voter| self.set.ttls(voter, &names))).await?;
-
-        for (index, records) in keys().enumerate() {
-            for (name, token) in records {
-                let ttls_ms = ttls.iter().filter_map(|of_voter| of_voter.get(index).copied());
-                census.compare_expiries(name, token, ttls_ms, quarantine);
+        for (node, ttls) in voters.iter().zip(&ttls) {
+            if names.iter().zip(ttls).any(|(name, ttl_ms)| *ttl_ms == NO_EXPIRY && !self.scope.trusts(name)) {
+                census.note_data(*node);
             }
+        }
+
+        for (node, records) in voters.iter().zip(&records) {
+            for (index, record) in records {
+                census.enter(*node, &names[*index], record);
+            }
+        }
+
+        for (index, record) in records.iter().take(1).flatten() {
+            census.compare_expiries(&names[*index], record, ttls.iter().map(|ttls| ttls[*index]), quarantine);
         }
         Ok(())
+    }
+
+    /// Returns the records that `node` has under these `names`, whose `PTTL`s are `ttls`. Fails if a key is no lock.
+    async fn read_records(
+        &self,
+        node: NodeId,
+        names: &[Bytes],
+        ttls: &[i64],
+        quarantine: Duration,
+    ) -> Refilled<Vec<Record>> {
+        let select = |indexes: &[usize]| indexes.iter().map(|index| names[*index].clone()).collect::<Vec<_>>();
+        let present: Vec<usize> = (0..names.len()).filter(|index| ttls[*index] != ABSENT).collect();
+        let values = self.set.strings(node, &select(&present)).await?;
+
+        let mut records = Vec::new();
+        let mut suspects = Vec::new();
+        for (index, value) in present.into_iter().zip(values) {
+            match value {
+                Some(token) if is_proxy_token(&token) => records.push((index, token)),
+                Some(_) if self.scope.trusts(&names[index]) => {}
+                // A refill leaves such a key alone.
+                _ if ttls[index] == NO_EXPIRY => {}
+                _ => suspects.push(index),
+            }
+        }
+
+        let found = self.set.read_all(node, &select(&suspects)).await?;
+        for (index, stored) in suspects.into_iter().zip(found) {
+            match &stored {
+                Stored::Text(token, _) if is_proxy_token(token) => records.push((index, token.clone())),
+                Stored::Set(readers, _) => records.extend(readers.iter().map(|(token, _)| (index, token.clone()))),
+                _ => {}
+            }
+            if self.scope.first_foreign(&names[index], &[stored], quarantine).is_some() {
+                return Err(self.set.unproven(node, &names[index]));
+            }
+        }
+        Ok(records)
     }
 }
 

@@ -20,16 +20,16 @@ use tokio::time::sleep;
 
 use super::{
     Edit, RefillError, RefillProgress, RefillScope, Refilled, Refiller, Scan, Stored, agreed, is_guard, is_record,
-    leftovers, read_chunks, write_requests,
+    leftovers,
 };
 use crate::backoff::Backoff;
 use crate::limits::{
-    PARTIAL_COPY_BATCH, PARTIAL_COPY_PAUSE_LONGEST, REFILL_RETRY_MAX, REFILL_SCAN_BATCH, REFILL_SWEEP_DELAY,
+    PARTIAL_COPY_BATCH, PARTIAL_COPY_PAUSE_LONGEST, RECORD_MS, REFILL_PAGE, REFILL_RETRY_MAX, REFILL_SWEEP_DELAY,
 };
-use crate::lock::{FENCE_PREFIX, KEY_BLOCKER, Moment, NodeId, Token};
+use crate::lock::{FENCE_PREFIX, KEY_BLOCKER, Moment, Token};
 use crate::primary::MarkerState;
 use crate::primary::members::PartialCopy;
-use crate::primary::own_keys::{GUARD_PREFIX, TOMBSTONE, guard_hash};
+use crate::primary::own_keys::{GUARD_PREFIX, RECEIPT_PREFIX, TOMBSTONE, guard_hash};
 
 /// Expiries that are this close stem from the same request. A long lock's validity allows for that much.
 const SAME_EXPIRY_MS: u64 = 1_000;
@@ -85,15 +85,6 @@ impl Refiller {
             retries.0 = Some((self.clock.now().after(backoff.next_delay()), backoff));
         }
     }
-
-    /// Returns what `node` has under each of `names`.
-    async fn read_all(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
-        let mut found = Vec::new();
-        while let Some(chunk) = read_chunks(&names[found.len()..]).next() {
-            found.extend(self.set.read(node, chunk).await?);
-        }
-        Ok(found)
-    }
 }
 
 impl Copying<'_> {
@@ -113,7 +104,10 @@ impl Copying<'_> {
 
     async fn copy_pages(&mut self) -> Refilled<()> {
         let Refiller { set, wait, .. } = self.refiller;
-        let mut scan = Scan::new(self.order.source, REFILL_SCAN_BATCH);
+        let receipt = self.receipt();
+        let needs_counters = self.needs_counters(receipt.as_ref()).await?;
+
+        let mut scan = Scan::new(self.order.source);
         let mut keys = Vec::new();
         while !scan.is_done() {
             // A refill that has become possible copies all this too.
@@ -124,17 +118,37 @@ impl Copying<'_> {
             set.claim(&self.order.marker, RefillProgress::default()).await?;
 
             let mut names = set.scan(&mut scan).await?;
-            let has_lost_counters = self.order.marker.state == MarkerState::Forgot;
-            names.retain(|name| {
-                is_record(name) || is_guard(name) || has_lost_counters && name.starts_with(FENCE_PREFIX)
-            });
+            names.retain(|name| is_record(name) || is_guard(name) || needs_counters && name.starts_with(FENCE_PREFIX));
             keys.extend(self.needed_keys(names).await?);
             // Each batch for a target that votes takes two pauses.
             if !self.target_votes() || keys.len() >= PARTIAL_COPY_BATCH || scan.is_done() {
                 self.copy(std::mem::take(&mut keys)).await?;
             }
         }
-        Ok(())
+
+        let Some((name, value)) = receipt.filter(|_| needs_counters) else { return Ok(()) };
+        let life_ms = u64::try_from(self.order.quarantine.as_millis()).unwrap_or(RECORD_MS);
+        set.write(&self.order.marker, RefillScope::Proven, &[(name, Edit::Put(value, life_ms))]).await.map(drop)
+    }
+
+    /// Returns the key and value of the *receipt*, which tells other proxies that the target has this source's counters.
+    ///
+    /// It names both epochs, so it is void after any further loss. A source that does not vote may yet get counters itself.
+    fn receipt(&self) -> Option<(Bytes, Bytes)> {
+        let source = self.refiller.set.epoch_of(self.order.source).filter(|_| !self.order.reads_any_source)?;
+        let name = [RECEIPT_PREFIX, format!("{:032x}", source.0).as_bytes()].concat();
+        Some((name.into(), format!("{:032x}", self.order.marker.epoch.0).into()))
+    }
+
+    async fn needs_counters(&self, receipt: Option<&(Bytes, Bytes)>) -> Refilled<bool> {
+        let set = &self.refiller.set;
+        let has_lost_counters = self.order.marker.state == MarkerState::Forgot;
+        let Some((name, value)) = receipt.filter(|_| has_lost_counters) else { return Ok(has_lost_counters) };
+
+        // The claim goes first, since its previous holder may be about to write the receipt.
+        set.claim(&self.order.marker, RefillProgress::default()).await?;
+        let found = set.read_all(set.node, std::slice::from_ref(name)).await?;
+        Ok(found.first().and_then(Stored::text) != Some(value))
     }
 
     /// `keys` are some of those that the source has shown.
@@ -147,10 +161,8 @@ impl Copying<'_> {
         keys.retain(|key| is_record(&key.name));
         let long_locks: HashSet<Bytes> = keys.iter().filter(|it| self.is_long(it)).map(|it| it.name.clone()).collect();
         self.written.extend(keys.into_iter().map(|key| (Bytes::copy_from_slice(&key.name), key.found)));
-        for request in write_requests(&edits) {
-            let occupied = self.refiller.set.write(&self.order.marker, RefillScope::Proven, request).await?;
-            self.is_obstructed |= occupied.iter().any(|name| long_locks.contains(name));
-        }
+        let occupied = self.refiller.set.write(&self.order.marker, RefillScope::Proven, &edits).await?;
+        self.is_obstructed |= occupied.iter().any(|name| long_locks.contains(name));
 
         if self.target_votes() { self.sweep().await } else { Ok(()) }
     }
@@ -163,8 +175,8 @@ impl Copying<'_> {
     async fn needed_keys(&self, names: Vec<Bytes>) -> Refilled<Vec<Key>> {
         let Refiller { set, clock, drift, .. } = self.refiller;
         // The target goes first, so that a release in between does not look like a lack.
-        let own = self.refiller.read_all(set.node, &names).await?;
-        let found = self.refiller.read_all(self.order.source, &names).await?;
+        let own = set.read_all(set.node, &names).await?;
+        let found = set.read_all(self.order.source, &names).await?;
         let ended = self.ended_on_target(&names, &found).await?;
         let needed = self.order.from.since(clock.now());
         let needed = needed.saturating_sub(drift.during(needed));
@@ -194,7 +206,7 @@ impl Copying<'_> {
 
         sleep(3 * REFILL_SWEEP_DELAY).await;
         let names: Vec<Bytes> = keys.iter().map(|key| key.name.clone()).collect();
-        let later = self.refiller.read_all(self.order.source, &names).await?;
+        let later = self.refiller.set.read_all(self.order.source, &names).await?;
         let confirm = |(key, mut later): (Key, Stored)| {
             later.retain(|record, _| key.found.left_of(record).is_some()).then_some(Key { found: later, ..key })
         };
@@ -246,7 +258,7 @@ impl Copying<'_> {
         };
         let (locks, guards): (Vec<Bytes>, Vec<Bytes>) = names.iter().zip(found).filter_map(guard).unzip();
 
-        let guards = self.refiller.read_all(self.refiller.set.node, &guards).await?;
+        let guards = self.refiller.set.read_all(self.refiller.set.node, &guards).await?;
         let is_ended = |guard: &Stored| guard.text().is_some_and(|value| value == TOMBSTONE);
         Ok(locks.into_iter().zip(guards).filter(|(_, guard)| is_ended(guard)).map(|(name, _)| name).collect())
     }
@@ -259,9 +271,9 @@ impl Copying<'_> {
         }
         sleep(REFILL_SWEEP_DELAY).await;
 
-        for copies in written.chunks(REFILL_SCAN_BATCH) {
+        for copies in written.chunks(*REFILL_PAGE.end()) {
             let names: Vec<Bytes> = copies.iter().map(|(name, _)| name.clone()).collect();
-            let found = self.refiller.read_all(self.order.source, &names).await?;
+            let found = self.refiller.set.read_all(self.order.source, &names).await?;
 
             let mut edits = Vec::new();
             // A record that has only expired on the source may have been renewed on the target.
@@ -270,9 +282,7 @@ impl Copying<'_> {
             for ((name, copy), found) in copies.iter().zip(found).filter(|((_, copy), _)| is_lasting(copy)) {
                 edits.extend(leftovers(copy, &[found]).into_iter().map(|edit| (name.clone(), edit)));
             }
-            for request in write_requests(&edits) {
-                self.refiller.set.write(&self.order.marker, RefillScope::Proven, request).await?;
-            }
+            self.refiller.set.write(&self.order.marker, RefillScope::Proven, &edits).await?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use futures_util::future::try_join;
 
 use super::scope::may_be_lock;
 use super::{Attempt, Edit, Refilled, Refiller, Scan, Stored, count_locks, is_record, refuse_inner_sets, take_read};
-use crate::limits::{CLOCK_GAIN, RESUME_SCAN_BATCH};
+use crate::limits::CLOCK_GAIN;
 use crate::lock::NodeId;
 
 impl Attempt<'_> {
@@ -19,7 +19,7 @@ impl Attempt<'_> {
         let Refiller { set, clock, drift, .. } = self.refiller;
         self.begins = self.begins.max(clock.now().after(CLOCK_GAIN));
         self.report().await?;
-        let mut scan = Scan::new(self.node, RESUME_SCAN_BATCH);
+        let mut scan = Scan::hurried(self.node);
         let mut names = set.scan(&mut scan).await?;
         while !scan.is_done() {
             self.progress.copied += count_locks(&names);

@@ -5,6 +5,8 @@
 //! every request ends by reading the clock and the marker, and is validated by the same rules. Apart from `SCAN`, a
 //! refill needs no ACL permissions beyond those for locks. It uses `STRLEN`, if allowed, to avoid reading large values.
 
+mod reading;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,21 +15,19 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
+use super::paging::Delays;
 use super::veto::{VETO_KEY, VETO_OFF, VETO_UPSTREAM, is_upstream_a_primary};
-use super::{Edit, RefillError, RefillProgress, RefillScope, RefillStatus, Refilled, Refiller, Stored, calls};
+use super::{Edit, RefillError, RefillProgress, RefillScope, RefillStatus, Refilled, Refiller, calls, write_calls};
 use crate::clock::Clock;
 use crate::limits::{
-    COUNTERS_SCAN_BATCH, HOLDER_BYTES, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_MAX_LAG,
-    REFILL_PACED_LOCKS, REFILL_POLL, REFILL_REPLY_BYTES, REFILL_REQUEST_INTERVAL, REFILL_SCAN_BATCH,
-    REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
+    PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_POLL, REFILL_REPLY_BYTES, REFILL_UPSTREAM_CACHE,
+    REFILL_VETO_MS,
 };
-use crate::lock::Moment;
-use crate::lock::{FENCE_PREFIX, NodeId, NodeSet};
+use crate::lock::{Moment, NodeId, NodeSet};
 use crate::net::naming_command;
 use crate::primary::MarkerState;
-use crate::primary::discovery::slot;
 use crate::primary::eviction::{self, READ_COUNT};
 use crate::primary::link::Settings;
 use crate::primary::link::barrier::BARRIER;
@@ -36,14 +36,13 @@ use crate::primary::link::inbox::Inbox;
 use crate::primary::link::pipeline::TailAnswers;
 use crate::primary::link::wire::Wire;
 use crate::primary::members::PartialCopy;
-use crate::primary::members::{Evictions, RefillKind, ServerId};
+use crate::primary::members::{Epoch, Evictions, RefillKind, ServerId};
 use crate::primary::operation::Query;
-use crate::primary::own_keys::{GRACE_NEEDED_KEY, MARKER_KEY, OwnKeys};
-use crate::primary::reason::{classify, is_wrong_type, unexpected};
+use crate::primary::own_keys::{GRACE_NEEDED_KEY, OwnKeys};
+use crate::primary::reason::{classify, unexpected};
 use crate::primary::shared_members::{SharedMembers, parse_observation};
 use crate::primary::{Marker, NoVoteReason, RefillOrder};
-use crate::protocol::{Answer, encode_request, write_bulk, write_header};
-use crate::set::key_scan::escaped;
+use crate::protocol::{Answer, encode_request};
 use crate::settings::{PrimariesConfig, Refill, Upstream};
 
 const LOG_TARGET: &str = "redlock_proxy::primary::refill::servers";
@@ -69,10 +68,7 @@ pub(crate) struct RefillWire {
     /// A random id by which this proxy recognizes its own claim, which is stored on the target.
     claimant: String,
     /// For each primary, one permit per connection.
-    requests: Vec<Semaphore>,
-    /// For each primary, one permit to run the script that reads, so that lock operations get a turn between two calls.
-    read_scripts: Vec<Semaphore>,
-    pacer: Pacer,
+    connections: Vec<Semaphore>,
     /// Whether this proxy may currently hold the claim, and so must release it after a failure.
     has_claim: AtomicBool,
     status: Mutex<Option<RefillStatus>>,
@@ -88,6 +84,7 @@ struct Session {
     over_links: NodeSet,
     /// The source whose replies are used although it does not vote.
     without_vote: Option<NodeId>,
+    delays: Delays,
     /// Whether a server has refused `STRLEN`.
     lacks_strlen: bool,
     /// Whether keys must be read by script, because an `MGET` was refused or returned an oversized reply.
@@ -99,41 +96,6 @@ struct Session {
     deleted: u64,
     /// The readers of one lock may take several writes, which count once.
     last_written: Option<Bytes>,
-}
-
-/// One iteration over a primary's keys.
-pub(super) struct Scan {
-    pub(super) node: NodeId,
-    page_size: usize,
-    cursor: Option<u64>,
-    /// The names still to be returned, if one command has listed a cluster's whole slot.
-    listed: Option<Vec<Bytes>>,
-    has_shown_marker: bool,
-}
-
-impl Scan {
-    pub(super) fn new(node: NodeId, page_size: usize) -> Self {
-        Self { node, page_size, cursor: Some(0), listed: None, has_shown_marker: false }
-    }
-
-    /// Enlarges the pages for as long as they are mostly fencing counters, and returns whether this `page` is. A week's
-    /// counters can far outnumber the locks.
-    pub(super) fn skim_counters(&mut self, page: &[Bytes]) -> bool {
-        let counters = page.iter().filter(|name| name.starts_with(FENCE_PREFIX)).count();
-        let others = page.len() - counters;
-        if counters <= others {
-            self.page_size = REFILL_SCAN_BATCH;
-            return false;
-        }
-
-        // The other keys are read too, so a page has no more of them than usual.
-        self.page_size = (REFILL_SCAN_BATCH * page.len() / others.max(1)).min(COUNTERS_SCAN_BATCH);
-        true
-    }
-
-    pub(super) fn is_done(&self) -> bool {
-        self.cursor.is_none()
-    }
 }
 
 #[derive(Debug)]
@@ -168,9 +130,7 @@ pub(crate) fn refiller(
         members,
         clock,
         claimant: format!("{role}{}", servers[node.index()].entropy.jitter()),
-        requests: servers.iter().map(|_| Semaphore::new(REFILL_CONNECTIONS)).collect(),
-        read_scripts: servers.iter().map(|_| Semaphore::new(1)).collect(),
-        pacer: Pacer::new(),
+        connections: servers.iter().map(|_| Semaphore::new(REFILL_CONNECTIONS)).collect(),
         has_claim: AtomicBool::new(false),
         status: Mutex::default(),
         session: Mutex::default(),
@@ -190,11 +150,15 @@ impl RefillWire {
     /// Sends `count` encoded commands to the primary `node`, followed by reads of its clock and marker. Returns the
     /// commands' replies, each limited to `longest` bytes.
     async fn pipeline(&self, node: NodeId, commands: &[u8], count: usize, longest: usize) -> Refilled<Vec<Answer>> {
-        let _permit = self.requests[node.index()].acquire().await;
-        let locks = self.status().and_then(|status| status.progress()).map_or(0, |progress| progress.locks);
-        let _turn = self.pacer.wait(locks).await;
+        if count == 0 {
+            return Ok(Vec::new());
+        }
+
+        let _permit = self.connections[node.index()].acquire().await;
         let exchange = async {
             let Some(mut connection) = self.connection(node).await? else {
+                // Lock operations wait for all of it.
+                self.session().delays.record_slow();
                 let (query, outcome) = Query::new(commands, count);
                 self.inboxes[node.index()].submit(query.into(), self.servers[node.index()].silence_timeout);
                 return outcome.await.unwrap_or(Err(NoVoteReason::ConnectionLost));
@@ -236,9 +200,9 @@ impl RefillWire {
         wire.output.extend_from_slice(&self.keys(node).read_marker);
 
         let asked = self.clock.now();
-        let limit = self.servers[node.index()].silence_timeout;
-        let answers = timeout(limit, wire.answers(count + usize::from(may_evict) + 5)).await;
-        let mut answers = answers.map_err(|_| NoVoteReason::TimedOut(limit))??;
+        let silence = self.servers[node.index()].silence_timeout;
+        let mut answers = answers_until_silence(wire, count + usize::from(may_evict) + 5, silence).await?;
+        self.session().delays.record(node, self.clock.now().since(asked));
         let [_, info @ .., clock, incarnations, _, marker] = &answers.split_off(count)[..] else {
             return Err(unexpected());
         };
@@ -251,11 +215,17 @@ impl RefillWire {
 
     /// Sends one command and returns its reply. An error reply becomes an `Err`.
     async fn request(&self, node: NodeId, name: &str, command: &[u8]) -> Refilled<Answer> {
-        match self.pipeline(node, command, 1, REFILL_REPLY_BYTES).await?.pop() {
-            Some(Answer::Error(error)) => Err(self.failed(node, classify(&naming_command(&error, &[name])))),
-            None | Some(Answer::Oversized) => Err(self.failed(node, unexpected())),
-            Some(answer) => Ok(answer),
-        }
+        self.requests(node, name, command, 1).await?.pop().ok_or_else(|| self.failed(node, unexpected()))
+    }
+
+    /// The same for `count` commands of one `name`.
+    async fn requests(&self, node: NodeId, name: &str, commands: &[u8], count: usize) -> Refilled<Vec<Answer>> {
+        let accepted = |answer| match answer {
+            Answer::Error(error) => Err(self.failed(node, classify(&naming_command(&error, &[name])))),
+            Answer::Oversized => Err(self.failed(node, unexpected())),
+            answer => Ok(answer),
+        };
+        self.pipeline(node, commands, count, REFILL_REPLY_BYTES).await?.into_iter().map(accepted).collect()
     }
 
     /// Returns an idle or new connection, or `None` if the link must be used. Making the link reconnect instead would lose
@@ -302,84 +272,8 @@ impl RefillWire {
         &self.servers[node.index()].keys
     }
 
-    /// Appends a `command` whose arguments are the keys that have these `names` on the primary `node`.
-    fn encode(&self, node: NodeId, command: &[u8], names: &[&Bytes], out: &mut BytesMut) {
-        write_header(b'*', 1 + names.len() as u64, out);
-        write_bulk([command], out);
-        self.keys(node).encode_keys(names, out);
-    }
-
-    /// Lists the keys of a primary that is one hash slot of a cluster, without visiting the shard's other keys. Returns
-    /// `None` if `SCAN` must be used instead.
-    async fn list_slot(&self, node: NodeId) -> Refilled<Option<Vec<Bytes>>> {
-        let Some(slot) = self.servers[node.index()].locator.address.slot() else { return Ok(None) };
-        let [subcommand, slot, count] = slot::list_keys(slot);
-        let list = encoded(&[b"CLUSTER", subcommand.as_bytes(), slot.as_bytes(), count.as_bytes()]);
-        let all = self.pipeline(node, &list, 1, REFILL_REPLY_BYTES).await?.into_iter().flat_map(elements);
-        let names = slot::own_names(all.filter_map(bulk).collect(), &self.keys(node).prefix);
-        Ok(names.filter(|names| names.iter().any(|name| name == MARKER_KEY)))
-    }
-
     async fn request_guarded(&self, call: &[u8]) -> Refilled<Answer> {
-        let answer = self.request(self.node, "EVAL", call).await?;
-        if answer == Answer::Null { Err(RefillError::Changed) } else { Ok(answer) }
-    }
-
-    /// Returns the indexes of the `names` that `MGET` may read: all but long strings and other types. Returns an empty
-    /// list if `MGET` has failed since the refill began, so that keys are read by script instead.
-    async fn short_strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<usize>> {
-        if names.is_empty() || self.session().needs_scripts {
-            return Ok(Vec::new());
-        }
-        if !self.session().lacks_strlen {
-            let mut commands = BytesMut::new();
-            for name in names {
-                self.encode(node, b"STRLEN", &[name], &mut commands);
-            }
-            let lengths = self.pipeline(node, &commands, names.len(), HOLDER_BYTES).await?;
-            if !lengths.iter().any(|length| matches!(length, Answer::Error(error) if !is_wrong_type(error))) {
-                let is_short = |length: &Answer| matches!(length, Answer::Integer(bytes) if bytes.unsigned_abs() <= HOLDER_BYTES as u64);
-                return Ok((0..names.len()).filter(|index| lengths.get(*index).is_some_and(is_short)).collect());
-            }
-            self.session().lacks_strlen = true;
-        }
-        Ok((0..names.len()).collect())
-    }
-
-    /// Sends `count` encoded commands, of which the first is an `MGET`, and returns their replies. If the `MGET` fails,
-    /// keys are read by script instead for the rest of this refill.
-    async fn pipeline_mget(&self, node: NodeId, commands: &[u8], count: usize) -> Refilled<Vec<Answer>> {
-        let answers = self.pipeline(node, commands, count, 2 * REFILL_SCAN_BATCH * HOLDER_BYTES).await?;
-        self.session().needs_scripts |= !matches!(answers[..], [Answer::Array(_), ..]);
-        Ok(answers)
-    }
-
-    /// Reads the value and ttl of string keys with `MGET`, `PTTL` and `MGET` again, at a fraction of a script's cost.
-    /// Returns `None` for each key that must be read by script instead: it is not a short string, or it
-    /// changed between the commands.
-    async fn read_by_mget(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Stored>>> {
-        let mut found = vec![None; names.len()];
-        let short = self.short_strings(node, names).await?;
-        if short.is_empty() {
-            return Ok(found);
-        }
-        let keys: Vec<&Bytes> = short.iter().map(|index| &names[*index]).collect();
-        let mut commands = BytesMut::new();
-        self.encode(node, b"MGET", &keys, &mut commands);
-        encode_request(BARRIER, &mut commands);
-        for name in &keys {
-            self.encode(node, b"PTTL", &[name], &mut commands);
-        }
-        encode_request(BARRIER, &mut commands);
-        self.encode(node, b"MGET", &keys, &mut commands);
-
-        let answers = self.pipeline_mget(node, &commands, short.len() + 4).await?;
-        if let [Answer::Array(before), _, left @ .., _, Answer::Array(after)] = &answers[..] {
-            for (((index, before), left), after) in short.iter().zip(before).zip(left).zip(after) {
-                found[*index] = unchanged_string(before, left, after);
-            }
-        }
-        Ok(found)
+        guarded(self.request(self.node, "EVAL", call).await?)
     }
 
     /// Fails if refills are forbidden by `refill: off` or because a primary is also an upstream, according to this
@@ -492,6 +386,10 @@ impl RefillWire {
         self.members.change(|known| known.record_partial_copy(self.node, copy, from));
     }
 
+    pub(super) fn epoch_of(&self, node: NodeId) -> Option<Epoch> {
+        self.members.read(|known| known.epoch_of(node))
+    }
+
     /// Lets the replies of `source` count although it does not vote.
     pub(super) fn read_without_vote(&self, source: Option<NodeId>) {
         self.session().without_vote = source;
@@ -515,87 +413,6 @@ impl RefillWire {
         let _ = timeout(REFILL_POLL, self.members_changed.notified()).await;
     }
 
-    /// Returns the next page of key names, which is empty once the scan is done. The names may be slices of the whole
-    /// reply, so copy any that are kept for long.
-    pub(super) async fn scan(&self, scan: &mut Scan) -> Refilled<Vec<Bytes>> {
-        let (node, Some(cursor)) = (scan.node, scan.cursor) else { return Ok(Vec::new()) };
-        if cursor == 0 && scan.listed.is_none() {
-            scan.listed = self.list_slot(node).await?;
-        }
-        if let Some(names) = &mut scan.listed {
-            let page = names.split_off(names.len().saturating_sub(REFILL_SCAN_BATCH));
-            scan.cursor.take_if(|_| names.is_empty());
-            return Ok(page);
-        }
-        let prefix = &self.keys(node).prefix;
-        let pattern = [&escaped(prefix)[..], b"*"].concat();
-        let cursor = cursor.to_string();
-        let count = scan.page_size.to_string();
-        let command = encoded(&[b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()]);
-        let page = |answer| {
-            let Ok([Answer::Bulk(next), Answer::Array(keys)]) = <[Answer; 2]>::try_from(elements(answer)) else {
-                return None;
-            };
-            let name = |key| bulk(key).filter(|key| key.len() >= prefix.len()).map(|key| key.slice(prefix.len()..));
-            Some((str::from_utf8(&next).ok()?.parse().ok()?, keys.into_iter().map(name).collect::<Option<_>>()?))
-        };
-        let (next, names): (u64, Vec<Bytes>) =
-            page(self.request(node, "SCAN", &command).await?).ok_or_else(|| self.failed(node, unexpected()))?;
-        scan.cursor = (next != 0).then_some(next);
-        // A scan that misses the marker would miss locks too.
-        scan.has_shown_marker |= names.iter().any(|name| name == MARKER_KEY);
-        if scan.is_done() && !scan.has_shown_marker {
-            return Err(self.failed(node, NoVoteReason::Other("SCAN does not list all keys".into())));
-        }
-        Ok(names)
-    }
-
-    /// Reads the value and remaining ttl of each key on `node`, in order. To bound the work, it may
-    /// return only the leading keys, but at least the first.
-    pub(crate) async fn read(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Stored>> {
-        let found = self.read_by_mget(node, names).await?;
-        let others: Vec<&Bytes> =
-            names.iter().zip(&found).filter_map(|(name, found)| found.is_none().then_some(name)).collect();
-        let mut others = if others.is_empty() {
-            Vec::new().into_iter()
-        } else {
-            let _permit = self.read_scripts[node.index()].acquire().await;
-            elements(self.request(node, "EVAL", &calls::read(self.keys(node), &others)).await?).into_iter()
-        };
-        let found =
-            found.into_iter().map_while(|found| found.or_else(|| calls::parse_read(&others.next()?, others.next()?)));
-        let found: Vec<Stored> = found.collect();
-        if found.is_empty() && !names.is_empty() { Err(self.failed(node, unexpected())) } else { Ok(found) }
-    }
-
-    /// Reads only the string value of each key, without its ttl. An entry is `None` unless the key holds a string short
-    /// enough to be a lock token.
-    pub(crate) async fn strings(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<Option<Bytes>>> {
-        let mut found = vec![None; names.len()];
-        let short = self.short_strings(node, names).await?;
-        if !short.is_empty() {
-            let mut command = BytesMut::new();
-            self.encode(node, b"MGET", &short.iter().map(|index| &names[*index]).collect::<Vec<_>>(), &mut command);
-            let values = self.pipeline_mget(node, &command, 1).await?.into_iter().flat_map(elements);
-            for (index, value) in short.iter().zip(values) {
-                found[*index] = bulk(value);
-            }
-        }
-        Ok(found)
-    }
-
-    /// Returns the `PTTL` of each key.
-    pub(super) async fn ttls(&self, node: NodeId, names: &[Bytes]) -> Refilled<Vec<i64>> {
-        let mut commands = BytesMut::new();
-        for name in names {
-            self.encode(node, b"PTTL", &[name], &mut commands);
-        }
-
-        let ttl =
-            |answer| if let Answer::Integer(ttl) = answer { Ok(ttl) } else { Err(self.failed(node, unexpected())) };
-        self.pipeline(node, &commands, names.len(), HOLDER_BYTES).await?.into_iter().map(ttl).collect()
-    }
-
     /// Writes the edits to the target if its marker still equals `marker`, which shows that it has not lost data again.
     /// With [`RefillScope::Proven`] it fails instead of replacing a key that is not a lock. Returns the keys on
     /// which another record has kept an offer out.
@@ -605,11 +422,23 @@ impl RefillWire {
         scope: RefillScope,
         edits: &[(Bytes, Edit)],
     ) -> Refilled<Vec<Bytes>> {
-        let (call, names) = calls::write(self.keys(self.node), marker, scope, edits);
-        let outcomes = bulk(self.request_guarded(&call).await?).unwrap_or_default();
+        let mut commands = BytesMut::new();
+        let encode = |edits| calls::write(self.keys(self.node), marker, scope, edits, &mut commands);
+        let names: Vec<Vec<&Bytes>> = write_calls(edits).map(encode).collect();
+        let answers = self.requests(self.node, "EVAL", &commands, names.len()).await?;
+
+        let mut occupied = Vec::new();
+        for (names, answer) in names.iter().zip(answers) {
+            occupied.extend(self.count_writes(names, &bulk(guarded(answer)?).unwrap_or_default())?);
+        }
+        Ok(occupied)
+    }
+
+    /// Takes in the `outcomes` of one call that writes, and returns the occupied keys.
+    fn count_writes(&self, names: &[&Bytes], outcomes: &[u8]) -> Refilled<Vec<Bytes>> {
         let changes = &mut *self.session();
         let mut occupied = Vec::new();
-        for (&name, outcome) in names.iter().zip(&outcomes) {
+        for (&name, outcome) in names.iter().zip(outcomes) {
             match outcome {
                 b'w' => changes.written += u64::from(changes.last_written.replace(name.clone()).as_ref() != Some(name)),
                 b'd' => changes.deleted += 1,
@@ -695,50 +524,22 @@ fn is_barred(status: Option<&RefillStatus>) -> bool {
     matches!(status, Some(RefillStatus::Blocked(error)) if !matches!(error, RefillError::FewSources(..)))
 }
 
-/// Paces the requests of a refill: they run one at a time as long as they keep to a schedule.
-///
-/// Concurrent requests keep several servers busy, and on a small machine lock operations then wait for a CPU core. But
-/// leaving the primary without a vote for longer is worse. So when distant or slow servers make requests fall behind
-/// schedule, they run concurrently.
-#[derive(Debug)]
-struct Pacer {
-    turn: tokio::sync::Mutex<()>,
-    /// When the latest request was scheduled to start.
-    due: Mutex<Instant>,
+/// Sends the connection's output, and waits for `count` replies. It gives up only if none arrives for `silence`, since a request
+/// may be large, or the network narrow.
+async fn answers_until_silence(wire: &mut Wire, count: usize, silence: Duration) -> Result<Vec<Answer>, NoVoteReason> {
+    let mut answers = Vec::with_capacity(count);
+    while answers.len() < count {
+        answers.push(match wire.answer()? {
+            Some(answer) => answer,
+            None => timeout(silence, wire.next()).await.map_err(|_| NoVoteReason::TimedOut(silence))??,
+        });
+    }
+    Ok(answers)
 }
 
-impl Pacer {
-    fn new() -> Self {
-        Self { turn: ().into(), due: Instant::now().into() }
-    }
-
-    /// Waits until the previous of the paced requests has finished or this one's scheduled start has come. In the first
-    /// case it returns a guard, for which the next request waits; in the second it returns `None`, and requests
-    /// overlap. `locks` is the size of the refill.
-    async fn wait(&self, locks: u64) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        let locks = u32::try_from(locks).unwrap_or(u32::MAX).max(REFILL_PACED_LOCKS);
-        let interval = REFILL_REQUEST_INTERVAL * REFILL_PACED_LOCKS / locks;
-        let now = Instant::now();
-        let due = {
-            let mut due = self.due.lock();
-            *due = (*due + interval).max(now.checked_sub(REFILL_MAX_LAG).unwrap_or(now));
-            *due
-        };
-        if due <= now { None } else { timeout_at(due, self.turn.lock()).await.ok() }
-    }
-}
-
-/// Combines the replies to `MGET`, `PTTL` and a second `MGET` for one key. Returns `None` if the value changed or is
-/// not a short string with a ttl, so that the key must be read atomically by the script that reads. Other clients may
-/// write between the three commands, and one record's ttl must not be paired with another's value.
-fn unchanged_string(before: &Answer, left: &Answer, after: &Answer) -> Option<Stored> {
-    match (before, left) {
-        (_, Answer::Integer(-2)) => Some(Stored::Nothing),
-        (Answer::Bulk(value), Answer::Integer(left)) if before == after && value.len() <= HOLDER_BYTES => {
-            Some(Stored::Text(value.clone(), u64::try_from(*left).ok()?))
-        }
-        _ => None,
-    }
+/// Fails if the script has found another marker.
+fn guarded(answer: Answer) -> Refilled<Answer> {
+    if answer == Answer::Null { Err(RefillError::Changed) } else { Ok(answer) }
 }
 
 fn encoded(command: &[&[u8]]) -> BytesMut {
@@ -754,6 +555,3 @@ fn bulk(answer: Answer) -> Option<Bytes> {
 fn elements(answer: Answer) -> Vec<Answer> {
     if let Answer::Array(elements) = answer { elements } else { Vec::new() }
 }
-
-#[cfg(test)]
-mod tests;

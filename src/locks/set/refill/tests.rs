@@ -141,22 +141,12 @@ proptest! {
     fn writes_are_split_by_work_and_keep_their_order(groups in prop::collection::vec(prop_oneof![9 => 1..3_usize, 1 => 1..700_usize], 0..80)) {
         let group = |(key, readers): (usize, &usize)| vec![(Bytes::from(key.to_string()), Edit::PutReader(reader(1), 1)); *readers];
         let edits: Vec<(Bytes, Edit)> = groups.iter().enumerate().flat_map(group).collect();
-        for request in write_requests(&edits) {
+        for request in write_calls(&edits) {
             let work = request.len() + request.chunk_by(is_same_group).count() * (REFILL_READERS_PER_EDIT - 1);
             prop_assert!((1..=REFILL_WRITE_BATCH * REFILL_READERS_PER_EDIT).contains(&work));
         }
-        prop_assert!(write_requests(&edits).flatten().eq(&edits));
+        prop_assert!(write_calls(&edits).flatten().eq(&edits));
     }
-}
-
-#[test]
-fn names_are_deduplicated_up_to_capacity_and_never_lost() {
-    let mut scanned = ScannedNames::new(0);
-    let capacity = scanned.seen.capacity();
-    let names: Vec<Bytes> = (0..capacity + 10).map(|number| number.to_string().into()).collect();
-    assert!(scanned.retain_new(names.clone()).eq(names.clone()));
-    assert_eq!(scanned.retain_new(names.clone()).collect::<Vec<_>>(), names[capacity..]);
-    assert_eq!(scanned.seen.capacity(), capacity, "the table does not grow");
 }
 
 #[test]
