@@ -164,7 +164,7 @@ pub const REFILL_READERS: usize = 10_000;
 /// with up to 500 bytes per client.
 pub const REFILL_REPLY_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum number of key names that a refill or a rehearsal remembers, so that it reads a key only once although several
-/// primaries have it. That many take 130 MB.
+/// primaries have it. That many take 140 MB.
 pub const REFILL_NAMES: usize = 5_000_000;
 /// Maximum number of times that a refill rechecks a copied lock because of a take-over on the sources.
 pub const REFILL_SWEEPS: usize = 6;

@@ -391,10 +391,15 @@ impl Attempt<'_> {
     }
 
     async fn copy_from_sources(&mut self, members: &[NodeId]) -> Refilled<()> {
-        self.survey().await?;
+        let Refiller { set, scope, .. } = self.refiller;
+        if *scope == RefillScope::Proven {
+            set.learn_lengths(self.survey()).await?;
+        } else {
+            self.survey().await?;
+        }
         self.wait().await?;
         // Meanwhile another proxy may have vetoed the refill.
-        self.refiller.set.check_vetoes(members).await?;
+        set.check_vetoes(members).await?;
         self.check_inner_sets().await?;
         self.sweep_own().await?;
         self.copy_all().await?;

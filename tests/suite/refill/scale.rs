@@ -37,8 +37,11 @@ async fn distant_locks_take_few_round_trips() {
     let checked = fleet[1].calls("scan").await;
     assert!(checked - before <= 20, "the check read {} pages", checked - before);
 
+    let lengths = fleet[1].calls("strlen").await;
     fleet[0].restart().await;
     refilled(&proxy).await;
+    let lengths = fleet[1].calls("strlen").await - lengths;
+    assert!(lengths < 3 * LOCKS as u64 / 2, "only the first pass reads lengths, but there were {lengths}");
     let pages = fleet[1].calls("scan").await - checked;
     assert!(pages <= 45, "the refill's two passes read {pages} pages");
     assert_eq!(fleet.locks().await.len(), 3 * LOCKS);

@@ -16,6 +16,7 @@
 //! | `<epoch>:<hash of the token>` | `held` if that lock was reclaimed, or `ended` if it was released | with the grace period |
 //! | `<epoch>:key:<hash of the name>` | the token that has reclaimed this key, or `shared` | with the grace period |
 //! | `grace-needed` | `1`, while some proxy has no quorum without this member's grace period | after 5 s |
+//! | `counters:<a source's epoch>` | this member's epoch: a partial copy has given it that source's fencing counters | after one quarantine |
 //! | `clock-step` | how far a majority's clocks have stepped, in milliseconds, or 1000000000 for a step of over 2 s | after one quarantine |
 //! | `clock-report` | `<from> <to> <other> <state>`: the step happened between these Unix times, in milliseconds. The state is `open` or `refuted`, and `<other>` is the gain that remains if the step is refuted | with the step |
 

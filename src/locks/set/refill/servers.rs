@@ -17,6 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use self::reading::Lengths;
 use super::paging::Delays;
 use super::veto::{VETO_KEY, VETO_OFF, VETO_UPSTREAM, is_upstream_a_primary};
 use super::{Edit, RefillError, RefillProgress, RefillScope, RefillStatus, Refilled, Refiller, calls, write_calls};
@@ -87,6 +88,7 @@ struct Session {
     delays: Delays,
     /// Whether a server has refused `STRLEN`.
     lacks_strlen: bool,
+    lengths: Lengths,
     /// Whether keys must be read by script, because an `MGET` was refused or returned an oversized reply.
     needs_scripts: bool,
     /// The last reason for not refilling that was logged.

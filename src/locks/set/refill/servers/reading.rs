@@ -23,7 +23,29 @@ use crate::set::refill::{Refilled, Stored};
 /// The longest reply to an `MGET` of tokens.
 const MGET_REPLY_BYTES: usize = 2 * REFILL_MGET_BATCH * HOLDER_BYTES;
 
+/// What is known of the strings' lengths, which are read to avoid fetching an application's large values.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Lengths {
+    #[default]
+    ShortSoFar,
+    SomeAreLong,
+    /// All keys have been seen, so `MGET` can do without `STRLEN`. A string that has grown since is merely fetched in vain.
+    AllShort,
+}
+
 impl RefillWire {
+    /// Runs `survey`, which reads the strings of all keys. If none is long, later reads save a command for each key.
+    pub(crate) async fn learn_lengths(&self, survey: impl Future<Output = Refilled<()>>) -> Refilled<()> {
+        self.session().lengths = Lengths::ShortSoFar;
+        survey.await?;
+
+        let lengths = &mut self.session().lengths;
+        if *lengths == Lengths::ShortSoFar {
+            *lengths = Lengths::AllShort;
+        }
+        Ok(())
+    }
+
     /// Returns the next page of key names, which is empty once the scan is done. The names may be slices of the whole
     /// reply, so copy any that are kept for long.
     pub(in crate::set::refill) async fn scan(&self, scan: &mut Scan) -> Refilled<Vec<Bytes>> {
@@ -195,19 +217,27 @@ impl RefillWire {
         if names.is_empty() || self.session().needs_scripts {
             return Ok(Vec::new());
         }
-        if !self.session().lacks_strlen {
-            let mut commands = BytesMut::new();
-            for name in names {
-                self.encode(node, b"STRLEN", &[name], &mut commands);
-            }
-            let lengths = self.pipeline(node, &commands, names.len(), HOLDER_BYTES).await?;
-            if !lengths.iter().any(|length| matches!(length, Answer::Error(error) if !is_wrong_type(error))) {
-                let is_short = |length: &Answer| matches!(length, Answer::Integer(bytes) if bytes.unsigned_abs() <= HOLDER_BYTES as u64);
-                return Ok((0..names.len()).filter(|index| lengths.get(*index).is_some_and(is_short)).collect());
-            }
-            self.session().lacks_strlen = true;
+        let all = 0..names.len();
+        if self.session().lacks_strlen || self.session().lengths == Lengths::AllShort {
+            return Ok(all.collect());
         }
-        Ok((0..names.len()).collect())
+
+        let mut commands = BytesMut::new();
+        for name in names {
+            self.encode(node, b"STRLEN", &[name], &mut commands);
+        }
+        let lengths = self.pipeline(node, &commands, names.len(), HOLDER_BYTES).await?;
+        if lengths.iter().any(|length| matches!(length, Answer::Error(error) if !is_wrong_type(error))) {
+            self.session().lacks_strlen = true;
+            return Ok(all.collect());
+        }
+
+        let is_long =
+            |length: &Answer| matches!(length, Answer::Integer(bytes) if bytes.unsigned_abs() > HOLDER_BYTES as u64);
+        if lengths.iter().any(is_long) {
+            self.session().lengths = Lengths::SomeAreLong;
+        }
+        Ok(all.filter(|index| matches!(lengths[*index], Answer::Integer(_)) && !is_long(&lengths[*index])).collect())
     }
 
     /// Returns the `PTTL` of each key.
