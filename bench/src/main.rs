@@ -57,6 +57,9 @@ struct Arguments {
     /// Another build of the proxy, with which `aims`, `adopted` and `contended` compare it
     #[arg(long)]
     former: Option<PathBuf>,
+    /// For `costs`: install the client packages in this folder, or reuse those that are there [default: a temporary folder]
+    #[arg(long, value_name = "FOLDER")]
+    packages: Option<PathBuf>,
     /// A setting of the proxy, such as `links_per_primary=2`
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = setting)]
     settings: Vec<(String, String)>,
@@ -176,7 +179,7 @@ fn measure(case: Case, arguments: &Arguments, parts: &Parts) -> Vec<Section> {
         Case::Distinct => vec![distinct::measure(&stand(), &arguments.plan(&["1", "16", "64", "1x64", "256", "1000"]))],
         Case::Aims => vec![aims::measure(parts, plan, arguments.former.as_deref())],
         Case::Contended => vec![contended::measure(parts, plan, &waiters, arguments.former.as_deref())],
-        Case::Costs => vec![costs::measure(parts, plan)],
+        Case::Costs => vec![costs::measure(parts, plan, arguments.packages.as_deref())],
         Case::Renewals => vec![renewals::measure(&stand(), plan)],
         Case::Adopted => vec![adopted::measure(parts, plan, arguments.former.as_deref())],
         Case::Redisson => vec![redisson::measure(parts, plan)],

@@ -43,13 +43,8 @@ pub fn start(stand: &Stand) -> (Vec<[Peer; 2]>, Vec<String>) {
         if name == "redisson" {
             return Ok(None);
         }
-        let environment =
-            [primary_ports(&stand.primary_ports()), ("DRIVE_PROXY_PORT".to_owned(), stand.proxy.port().to_string())];
-        let proxy = Peer::start_with(stand, name, run, &environment)?;
-        Ok(Some([
-            Peer { name: format!("proxy, from {name}'s program"), ..proxy },
-            Peer::start_with(stand, name, run, &environment[..1])?,
-        ]))
+        let proxy = Peer::start_for_proxy(stand, name)?;
+        Ok(Some([proxy, Peer::start_with(stand, name, run, &[primary_ports(&stand.primary_ports())])?]))
     });
     (pairs.into_iter().flatten().collect(), missing)
 }
@@ -78,6 +73,17 @@ impl Peer {
     pub fn start_on(stand: &Stand, name: &str, ports: &[u16]) -> Result<Self, String> {
         Self::start_with(stand, name, &folder().join(name).join("run"), &[primary_ports(ports)])
             .map_err(|reason| format!("{name}: {reason}"))
+    }
+
+    /// Starts the same program as a client of the stand's proxy.
+    ///
+    /// # Errors
+    /// Fails as `start_one` does.
+    pub fn start_for_proxy(stand: &Stand, name: &str) -> Result<Self, String> {
+        let environment =
+            [primary_ports(&stand.primary_ports()), ("DRIVE_PROXY_PORT".to_owned(), stand.proxy.port().to_string())];
+        let peer = Self::start_with(stand, name, &folder().join(name).join("run"), &environment)?;
+        Ok(Self { name: format!("proxy, from {name}'s program"), ..peer })
     }
 
     /// Starts the helper program `run` with these environment variables.

@@ -1,62 +1,64 @@
 //! The cost of each command and option, at the usual size and at ten times that.
 
+mod tasks;
+
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use support::Value;
 use support::resp::encode_command;
 
+use self::tasks::{LARGE, MAX_TTL_MS, PLAIN, Task, USUAL};
 use super::{Plan, primaries};
-use crate::load::Pace;
+use crate::load::{Pace, Work};
 use crate::numbers::grouped;
-use crate::packages::{DRIVERS, Packages};
+use crate::packages::Packages;
 use crate::results::{Section, markdown};
 use crate::series::{Processor, Run, Series};
 use crate::stand::{Parts, Stand};
 use crate::steps::Steps;
 
-const CLIENTS: usize = 64;
-const PLAIN: &str = "`RLOCK` and `RUNLOCK`";
-const USUAL: Size = Size { held: 5_000, permits: 100, keys: 6 };
-const LARGE: Size = Size { held: 50_000, permits: 1_000, keys: 60 };
-/// The held locks outlast any plan.
-const HELD_TTL_MS: &str = "3600000";
+/// How many of the plain locks that others hold are requested together.
+const PLAIN_PIPELINE: usize = 100;
 
-#[derive(Clone, Copy)]
-struct Size {
-    /// The locks that others hold meanwhile.
-    held: usize,
-    permits: usize,
-    /// The keys of an `RMLOCK`.
-    keys: usize,
-}
-
-/// What a row repeats.
-enum Task {
-    /// This many clients send these [`Steps`].
-    Protocol(usize, String),
-    /// The command line, with these arguments.
-    Cli(&'static str),
-    /// The command of a package's driver, and what it is told.
-    Package(&'static str, &'static str),
-}
-
-/// Measures each task beside plain locks, and reports its CPU time as a multiple of theirs.
-pub fn measure(parts: &Parts, plan: &Plan) -> Section {
+/// Measures each task beside plain locks, and reports its CPU time as a multiple of theirs. The packages are installed in
+/// `packages`, or in a temporary folder.
+pub fn measure(parts: &Parts, plan: &Plan, packages: Option<&Path>) -> Section {
     let mut parts = parts.clone();
-    parts.settings.push(("max_ttl_ms".to_owned(), HELD_TTL_MS.to_owned()));
+    parts.settings.push(("max_ttl_ms".to_owned(), MAX_TTL_MS.to_string()));
 
-    let packages = Packages::install();
+    let clients = plan.connections.first().expect("a plan has connections").clients();
+    let packages = Packages::install(packages);
     let mut title = String::new();
     let [usual, large] = [USUAL, LARGE].map(|size| {
         let stand = Stand::start(&parts);
         title = format!("Costs, {}", primaries(&stand));
-        stand.wait(hold(&stand, size.held));
 
-        let own = tasks(size).into_iter().map(|(name, task)| (name.to_owned(), task));
-        let entrant = |(name, task)| (Series::new("costs", name, CLIENTS).against(PLAIN, CLIENTS), task);
-        plan.take_turns(own.chain(package_tasks()).map(entrant).collect(), |task| {
-            run(task, &stand, &parts, &packages, plan)
+        // A new set is young, and would refuse long locks.
+        let mut cli = Cli { program: &parts.proxy, address: stand.proxy.address(), runs: 0 };
+        cli.run("primaries begin --now --yes");
+        stand.wait(hold(&stand, &size.held_shares(), clients));
+        stand.wait(hold(&stand, &size.held_locks(), PLAIN_PIPELINE));
+
+        let entrant = |(name, task)| (Series::new("costs", name, clients).against(PLAIN, clients), task);
+        let entrants = size.tasks().into_iter().map(entrant).collect();
+        let mut turn = 0;
+        plan.take_turns(entrants, |task| {
+            turn += 1;
+            // A failed step may leave a lock behind, which must not fail the later rows too.
+            let with_fresh_keys = |commands: &str| commands.replace("job:", &format!("job-{turn}:"));
+
+            match task {
+                Task::Crowd(commands) => send(&stand, Steps::new(clients, &with_fresh_keys(commands)), plan),
+                Task::Alone(commands) => send(&stand, Steps::new(1, &with_fresh_keys(commands)), plan),
+                Task::Cli(arguments) => timed(&stand, || cli.repeat(arguments, plan.span)),
+                Task::Package(driver, order) => {
+                    let mut driver = packages.start(driver, &stand.proxy.address());
+                    driver.repeat(order, clients, plan.span / 2);
+                    timed(&stand, || driver.repeat(order, clients, plan.span))
+                }
+            }
         })
     });
 
@@ -68,92 +70,53 @@ pub fn measure(parts: &Parts, plan: &Plan) -> Section {
     Section { text: markdown(&headings, rows), ..Section::titled(title, [usual, large].concat()) }
 }
 
-/// The rows with `OWNER` cost what the packages send.
-fn tasks(Size { permits, keys, .. }: Size) -> Vec<(&'static str, Task)> {
-    let crowd = |commands: &str| Task::Protocol(CLIENTS, commands.to_owned());
-    let alone = |commands: &str| Task::Protocol(1, commands.to_owned());
-    let owned = |options: &str| crowd(&format!("RLOCK job:% 30000 OWNER host#% {options}; RUNLOCK job:% TOKEN"));
-    let keys = (0..keys).fold(keys.to_string(), |list, number| format!("{list} job:%:{number}"));
-
-    vec![
-        (PLAIN, crowd("RLOCK job:% 30000; RUNLOCK job:% TOKEN")),
-        ("with `REXTEND` between", crowd("RLOCK job:% 30000; REXTEND job:% TOKEN 30000; RUNLOCK job:% TOKEN")),
-        ("`OWNER WAIT`", owned("WAIT 1000")),
-        ("`OWNER WAIT FENCE`", owned("WAIT 1000 FENCE")),
-        ("`OWNER WAIT SHARED`", owned("WAIT 1000 SHARED")),
-        ("`OWNER WAIT SESSION`", owned("WAIT 1000 SESSION")),
-        ("`OWNER WAIT PERMITS n`", owned(&format!("WAIT 1000 PERMITS {permits}"))),
-        ("`OWNER TAKEOVER WAIT PERMITS n`", owned(&format!("TAKEOVER WAIT 1000 PERMITS {permits}"))),
-        (
-            "`RMLOCK` and `RMUNLOCK`",
-            crowd(&format!("RMLOCK {keys} 30000 OWNER host#% WAIT 1000; RMUNLOCK {keys} TOKEN")),
-        ),
-        ("`RINSPECT`, held", crowd("RINSPECT held:%")),
-        ("`RINSPECT`, free", crowd("RINSPECT job:%")),
-        ("`RLOCKS`, one client", alone("RLOCKS")),
-        ("`RLOCKS MATCH`, one client", alone("RLOCKS MATCH held:7")),
-        ("`RLOCKS OWNER`, one client", alone("RLOCKS OWNER host-7")),
-        ("`RPRIMARIES`", crowd("RPRIMARIES")),
-        ("`redlock-proxy run`", Task::Cli("run job -- true")),
-        ("`redlock-proxy locks KEY`", Task::Cli("locks held:7")),
-        ("`redlock-proxy primaries`", Task::Cli("primaries")),
-    ]
-}
-
-fn package_tasks() -> impl Iterator<Item = (String, Task)> {
-    const ORDERS: [(&str, &str); 3] = [
-        ("a lock", "take JOB job:% 30000 exclusive 10000"),
-        ("a permit", "take JOB job:% 30000 permits 10000"),
-        ("`leader`, vacant", "leader JOB job:%"),
-    ];
-    DRIVERS.into_iter().flat_map(|(package, driver)| {
-        ORDERS.map(|(name, order)| (format!("{package}: {name}"), Task::Package(driver, order)))
-    })
-}
-
-async fn hold(stand: &Stand, count: usize) {
-    const PIPELINE: usize = 100;
-
+async fn hold(stand: &Stand, requests: &[String], in_flight: usize) {
+    let encode = |request: &String| encode_command(&request.split(' ').collect::<Vec<_>>());
     let mut client = stand.proxy.connect().await;
-    for first in (0..count).step_by(PIPELINE) {
-        let request = |n| encode_command(&["RLOCK", &format!("held:{n}"), HELD_TTL_MS, "OWNER", &format!("host-{n}")]);
-        client.send_raw((first..first + PIPELINE).flat_map(request).collect::<Vec<u8>>()).await;
-        let replies = client.read_replies(PIPELINE).await;
+    for pipeline in requests.chunks(in_flight) {
+        client.send_raw(pipeline.iter().flat_map(encode).collect::<Vec<u8>>()).await;
+        let replies = client.read_replies(pipeline.len()).await;
         assert!(replies.iter().all(|reply| matches!(reply, Value::Array(_))), "{replies:?}");
     }
 }
 
-fn run(task: &Task, stand: &Stand, parts: &Parts, packages: &Packages, plan: &Plan) -> Run {
-    match task {
-        Task::Protocol(clients, commands) => {
-            let mut steps = Steps::new(*clients, commands);
-            let (measured, processor) = stand.measure(&mut steps, &mut stand.lines(*clients), &plan.load(Pace::Closed));
-            // A task that takes longer than the span has no latencies, and is still a result.
-            let rate = if measured.per_second > 0.0 { measured.per_second } else { f64::NAN };
-            Run { failures: measured.failures, first_failure: measured.first_failure, processor, ..Run::of_rate(rate) }
-        }
-        Task::Cli(arguments) => {
-            let mut command = Command::new(&parts.proxy);
-            let mut words = arguments.split(' ');
-            command.args(words.next()).args(["--via", &stand.proxy.address()]).args(words);
-            timed(stand, || repeat(command.stdout(Stdio::null()), plan.span))
-        }
-        Task::Package(driver, order) => {
-            let mut driver = packages.start(driver, &stand.proxy.address());
-            driver.repeat(order, CLIENTS, plan.span / 2);
-            timed(stand, || driver.repeat(order, CLIENTS, plan.span))
-        }
-    }
+fn send(stand: &Stand, mut steps: Steps, plan: &Plan) -> Run {
+    let mut lines = stand.lines(steps.clients());
+    let began = Instant::now();
+    let (measured, processor) = stand.measure(&mut steps, &mut lines, &plan.load(Pace::Closed));
+
+    // A slow task may end only after the span, so the rate is that of the whole run.
+    let rate = measured.operations as f64 / began.elapsed().as_secs_f64();
+    Run { failures: measured.failures, first_failure: measured.first_failure, processor, ..Run::of_rate(rate) }
 }
 
-fn repeat(command: &mut Command, span: Duration) -> usize {
-    let began = Instant::now();
-    let mut count = 0;
-    while began.elapsed() < span {
-        assert!(command.status().expect("it starts").success(), "{command:?} has failed");
-        count += 1;
+/// The subcommands, as clients of the proxy at `address`.
+struct Cli<'a> {
+    program: &'a Path,
+    address: String,
+    runs: usize,
+}
+
+impl Cli<'_> {
+    /// Returns the number of runs.
+    fn repeat(&mut self, arguments: &str, span: Duration) -> usize {
+        let began = Instant::now();
+        let first = self.runs;
+        while began.elapsed() < span {
+            self.run(arguments);
+        }
+        self.runs - first
     }
-    count
+
+    fn run(&mut self, arguments: &str) {
+        self.runs += 1;
+        let mut command = Command::new(self.program);
+        command.args(arguments.replace('%', &self.runs.to_string()).split(' '));
+        command.env("REDLOCK_PROXY_URL", &self.address).stdout(Stdio::null());
+
+        let output = command.output().expect("it starts");
+        assert!(output.status.success(), "{command:?} has failed: {}", String::from_utf8_lossy(&output.stderr));
+    }
 }
 
 /// Measures `work`, which returns the number of its operations.
