@@ -240,11 +240,11 @@ impl Canary {
             (Self::SharedEndOfTheLast, "shared_take" | "shared_take_many") => {
                 ("\nreaders.set_expiry(key, now)", "\nredis.call('pexpire', key, ttl)")
             }
-            (Self::SigningByPrefix, "take_over") => (
+            (Self::SigningByPrefix, "take_over" | "take_over_many") => (
                 COMPARISON,
                 "redis.call('get', key) ~= expected and (ttl == '1' or (redis.call('get', key) or ''):match('.*:') ~= expected:match('.*:'))",
             ),
-            (Self::CommitWithoutComparing, "take_over") => {
+            (Self::CommitWithoutComparing, "take_over" | "take_over_many") => {
                 (COMPARISON, "redis.call('get', key) ~= expected and (ttl ~= '1' or not redis.call('get', key))")
             }
             (Self::NoEntries, "permit") => {

@@ -23,7 +23,7 @@ use super::last_write::WriteRound;
 use super::patience::Answers;
 use super::watch::Notified;
 use crate::backoff::Backoff;
-use crate::clock::Clock;
+use crate::clock::{self, Clock};
 use crate::coordinator::deletes::WakeWaiters;
 use crate::coordinator::keeping::repair::{Confirm, Repairable};
 use crate::coordinator::reads::Records;
@@ -556,15 +556,17 @@ impl AdoptedLocks {
         };
 
         let round = SingleRound::new(tally, quorum);
-        for (id, node) in self.coordinator.nodes(quorum) {
-            if let Some(revision) = revision(id).map(Box::new) {
-                let revise = operation::Revise { resource: resource.clone(), revision, ticket: round.ticket(id) };
-                node.submit(revise.into(), self.coordinator.late_timeout());
-            } else {
-                // A dropped ticket abstains, so that the round can complete.
-                drop(round.ticket(id));
+        clock::read_once(|| {
+            for (id, node) in self.coordinator.nodes(quorum) {
+                if let Some(revision) = revision(id).map(Box::new) {
+                    let revise = operation::Revise { resource: resource.clone(), revision, ticket: round.ticket(id) };
+                    node.submit(revise.into(), self.coordinator.late_timeout());
+                } else {
+                    // A dropped ticket abstains, so that the round can complete.
+                    drop(round.ticket(id));
+                }
             }
-        }
+        });
         round
     }
 

@@ -54,6 +54,7 @@ scripts! {
     STORE_STEP = "store_step",
     REFUTE_STEP = "refute_step",
     TAKE_OVER = "take_over",
+    TAKE_OVER_MANY = "take_over_many",
     TRIAL = "trial",
 }
 
@@ -76,6 +77,7 @@ const HELPERS: &[(&str, &str)] = &helpers![
     "markers",
     "now_ms",
     "outcomes",
+    "overwrite",
     "read_record",
     "readers",
     "reclaim",

@@ -4,11 +4,13 @@
 //! the grant and its ballots.
 
 use super::exchange::{changed, is_script_missing};
-use super::{Cancelled, Completion, Encoder, Exchange, Replies, Script};
+use super::{Cancelled, Completion, Encoder, Exchange, GroupPart, GroupScript, Replies, Script};
 use crate::lock::{Resource, Revision, TakeOverVote};
 use crate::primary::link::control::Dialect;
-use crate::primary::scripts::{ACCEPT, TAKE_OVER};
+use crate::primary::scripts::{ACCEPT, TAKE_OVER, TAKE_OVER_MANY};
 use crate::primary::{NoVoteReason, Ticket};
+
+static REPLACE_GROUP: GroupScript = GroupScript::on_records(&TAKE_OVER_MANY, 3);
 
 /// The operation that conditionally rewrites the record of an adopted lock: a compare-and-set, a Paxos accept, or an
 /// extension of its ttl.
@@ -30,22 +32,35 @@ impl Exchange for Revise {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        match &*self.revision {
-            Revision::Replace { found, record } => {
-                out.script(&TAKE_OVER, 3);
-                out.key(&self.resource);
+        match *self.revision {
+            Revision::Replace { .. } => out.script(&TAKE_OVER, 3),
+            Revision::Accept { .. } => out.script(&ACCEPT, 2),
+            Revision::Prolong { .. } => out.script(&ACCEPT, 3),
+        }
+        out.keys_and_arguments(self);
+    }
+
+    fn group_script(&self, _dialect: Dialect) -> Option<&'static GroupScript> {
+        matches!(*self.revision, Revision::Replace { .. }).then_some(&REPLACE_GROUP)
+    }
+
+    fn encode_part(&self, part: GroupPart, out: &mut Encoder<'_>) {
+        match (part, &*self.revision) {
+            (GroupPart::Before | GroupPart::After, _) => {}
+            (GroupPart::Key, _) => out.key(&self.resource),
+            (GroupPart::Arguments, Revision::Replace { found, record }) => {
                 out.bulk(found.as_bytes());
                 out.bulk(record.as_bytes());
                 // The script keeps the longer of the two expiries.
                 out.integer(1);
             }
-            Revision::Accept { record, ttl } | Revision::Prolong { record, ttl } => {
-                let prolongs = matches!(*self.revision, Revision::Prolong { .. });
-                out.script(&ACCEPT, 2 + u64::from(prolongs));
-                out.key(&self.resource);
+            (
+                GroupPart::Arguments,
+                revision @ (Revision::Accept { record, ttl } | Revision::Prolong { record, ttl }),
+            ) => {
                 out.bulk(record.as_bytes());
                 out.integer(ttl.as_millis());
-                if prolongs {
+                if matches!(revision, Revision::Prolong { .. }) {
                     out.bulk(b"prolong");
                 }
             }

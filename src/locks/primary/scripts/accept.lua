@@ -6,6 +6,7 @@
 -- Result  1 if it was applied, otherwise 0
 
 local adopted = require('lib.adopted')
+local overwrite = require('lib.overwrite')
 
 local key, record, ttl, prolongs = KEYS[1], ARGV[1], ARGV[2], ARGV[3]
 
@@ -20,7 +21,5 @@ elseif adopted.promised(found) > adopted.promised(record) then
 end
 -- Only a new version may shorten the lock.
 if is_same_version then ttl = math.max(redis.call('pttl', key), tonumber(ttl)) end
--- The expiry comes first for the same reason as in take_over.lua.
-redis.call('pexpire', key, ttl)
-redis.call('set', key, record, 'px', ttl)
+overwrite(key, record, ttl)
 return 1

@@ -10,7 +10,7 @@ local function write_tombstone(call, guard, ttl)
   if is_stored and not is_error(is_stored) then return end
   local left = redis.call('pttl', guard)
   if left < tonumber(ttl) then left = ttl end
-  -- The expiry comes first for the same reason as in lib/take_over.lua.
+  -- The expiry comes first for the same reason as in lib/overwrite.lua.
   redis.call('pexpire', guard, left)
   call('set', guard, TOMBSTONE, 'px', left)
 end
