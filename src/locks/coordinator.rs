@@ -56,6 +56,7 @@ pub use self::reporting::no_quorum::NoQuorum;
 pub use self::request::{AcquireRequest, Binding, Options, Resources};
 use self::stalls::Stalls;
 use self::stragglers::Stragglers;
+use self::tombstones::Collectable;
 use self::waiting::queues::WaitQueues;
 use self::waiting::writer_sign::WriterSigns;
 use crate::clock::{self, Clock};
@@ -88,6 +89,7 @@ pub struct Coordinator {
     reporting: Reporting,
     stalls: Stalls,
     stragglers: Stragglers,
+    collectable: Collectable,
     /// Allows only one scan of all permits of a semaphore at a time. The value is the earliest time for the next read,
     /// which limits the rate of scans.
     permit_scans: tokio::sync::Mutex<Instant>,
@@ -130,6 +132,7 @@ impl Coordinator {
             reporting: Reporting::new(rules.sender),
             stalls: Stalls::default(),
             stragglers: Stragglers::default(),
+            collectable: Collectable::default(),
             permit_scans,
             hints: Arc::default(),
             inboxes: parking_lot::Mutex::default(),

@@ -15,16 +15,17 @@ use std::convert::identity;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::Coordinator;
 use super::acquire::round::AcquireRound;
 use super::deletes::{Delete, WakeWaiters};
-use crate::limits::{REPAIR_DELAY, TOMBSTONE_COLLECTION_MICROS, TOMBSTONE_MARGIN};
+use crate::limits::{GROUP_OPERATIONS, REPAIR_DELAY, TOMBSTONE_COLLECTION_MICROS, TOMBSTONE_MARGIN};
 use crate::lock::{
     AcquireVote, NodeId, NodeSet, Quorum, ReleaseTally, ReleaseVote, Resource, SafetyBounds, Token, Ttl,
 };
-use crate::primary::operation::{Tombstone, TombstoneStep, TombstoneVote};
+use crate::primary::operation::{Collect, Tombstone, TombstoneVote};
 use crate::primary::{Count, SingleRound};
 
 /// The votes on a delete that writes a tombstone, whether or not the member has the record.
@@ -44,6 +45,11 @@ impl Borrow<ReleaseTally> for Confirmations {
         &self.0
     }
 }
+
+/// The complete releases whose tombstones the next collection deletes, each with the members that have confirmed it. A
+/// collection is scheduled whenever there is one.
+#[derive(Default)]
+pub(super) struct Collectable(Mutex<Vec<(Quorum, (Resource, Token))>>);
 
 struct AnyTombstone(bool);
 
@@ -67,8 +73,7 @@ impl Coordinator {
     pub(crate) async fn has_tombstone(&self, nodes: NodeSet, resource: &Resource, token: &Token) -> bool {
         let round = SingleRound::awaiting(nodes, AnyTombstone(false), self.quorum());
         for node in nodes.iter() {
-            let step = TombstoneStep::Read(round.ticket(node));
-            let read = Tombstone { resource: resource.clone(), token: token.clone(), step };
+            let read = Tombstone { resource: resource.clone(), token: token.clone(), ticket: round.ticket(node) };
             self.nodes[node.index()].submit(read.into(), self.rules.node_timeout);
         }
         round.answer(|found| found.0).await
@@ -108,24 +113,40 @@ impl Coordinator {
                 repeated = coordinator.repeat_delete(lacking, &delete).await;
             }
             if deleted.union(repeated) == members {
-                coordinator.collect_tombstones(&delete, round.quorum).await;
+                coordinator.schedule_collection(delete, round.quorum);
             }
         }));
     }
 
     /// Every member of `quorum` must have confirmed the delete.
-    async fn collect_tombstones(&self, Delete { resource, token, .. }: &Delete, quorum: Quorum) {
-        // Collections that are due together share one write.
+    fn schedule_collection(self: Arc<Self>, Delete { resource, token, .. }: Delete, quorum: Quorum) {
+        let is_first = {
+            let mut releases = self.collectable.0.lock();
+            releases.push((quorum, (resource, token)));
+            releases.len() == 1
+        };
+        if is_first {
+            tokio::spawn(self.clock.host(self.collect_tombstones()));
+        }
+    }
+
+    async fn collect_tombstones(self: Arc<Self>) {
         let interval = TOMBSTONE_COLLECTION_MICROS;
         sleep(Duration::from_micros(interval - self.clock.now().as_micros() % interval)).await;
+        let releases = std::mem::take(&mut *self.collectable.0.lock());
 
         // In a grace period, a tombstone also bars a reclaim.
-        if quorum != self.quorum() || self.set.has_grace() {
+        let quorum = self.quorum();
+        if self.set.has_grace() {
             return;
         }
-        for (_, node) in self.nodes(quorum) {
-            let delete = Tombstone { resource: resource.clone(), token: token.clone(), step: TombstoneStep::Delete };
-            node.submit(delete.into(), SafetyBounds::ROUND);
+
+        let current = releases.into_iter().filter(|(confirmed_by, _)| *confirmed_by == quorum);
+        let grants: Vec<_> = current.map(|(_, grant)| grant).collect();
+        for collect in Collect::in_chunks(&grants, GROUP_OPERATIONS) {
+            for (_, node) in self.nodes(quorum) {
+                node.submit(collect.clone().into(), SafetyBounds::ROUND);
+            }
         }
     }
 }

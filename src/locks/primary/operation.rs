@@ -5,6 +5,7 @@
 
 mod acquire;
 mod announce;
+mod collect;
 mod exchange;
 mod extend;
 mod inspect;
@@ -27,6 +28,7 @@ mod tombstone;
 pub use self::acquire::Acquire;
 pub(crate) use self::announce::CHANNEL;
 pub use self::announce::{Announce, Notice, NoticeKind};
+pub use self::collect::Collect;
 pub(crate) use self::exchange::{Cancelled, Completion, Encoder, Exchange, GroupPart, Replies, ScriptCall};
 pub use self::extend::Extend;
 pub use self::inspect::Inspect;
@@ -36,7 +38,7 @@ pub use self::keep_counter::KeepCounter;
 pub use self::negotiate::{Negotiate, PaxosStateVote};
 pub use self::query::Query;
 pub use self::raise::{CounterRaise, Raise};
-pub use self::read_watch::ReadWatch;
+pub use self::read_watch::{ReadWatch, WatchScope};
 pub(crate) use self::reclaim::count_key;
 pub use self::reclaim::{Reclaim, ReclaimStep};
 pub(crate) use self::release::PendingRelease;
@@ -44,7 +46,7 @@ pub use self::release::{Release, Successor};
 pub use self::repair::Repair;
 pub use self::revise::Revise;
 pub use self::take_over::TakeOver;
-pub use self::tombstone::{Tombstone, TombstoneStep, TombstoneVote};
+pub use self::tombstone::{Tombstone, TombstoneVote};
 use super::scripts::{GroupScript, Script};
 use crate::lock::Resource;
 
@@ -96,7 +98,7 @@ operations! {
     TakeOver,
     /// Writes a Paxos promise or accepted proposal to the record of an adopted lock.
     Revise,
-    /// Reads the two counters that implement `WATCH` for the key of an adopted lock.
+    /// Reads the counters that implement `WATCH` for the key of an adopted lock.
     ReadWatch,
     /// Raises the fencing counter of a lock that was already granted.
     Raise,
@@ -116,8 +118,10 @@ operations! {
     Reclaim,
     /// Deletes the record if it holds the token.
     Release,
-    /// Reads or deletes a release's tombstone.
+    /// Reads a release's tombstone.
     Tombstone,
+    /// Deletes the tombstones of complete releases.
+    Collect,
     /// Publishes a notice to the other proxies.
     Announce,
     /// Updates, by compare-and-set, the primary's Paxos state for the next membership change.

@@ -176,6 +176,7 @@ impl FakePrimaries {
             | Operation::Negotiate(_)
             | Operation::Revise(_)
             | Operation::Tombstone(_)
+            | Operation::Collect(_)
             | Operation::KeepCounter(_)
             | Operation::Repair(_) => {}
             Operation::Raise(raise) => answer(raise.raise.ticket, || RaiseVote::Raised(None, RecordCheck::Kept)),
@@ -226,6 +227,7 @@ fn describe(operation: &Operation) -> String {
         Operation::InspectReaders(_) => "inspect readers",
         Operation::Repair(_) => "repair",
         Operation::Tombstone(_) => "tombstone",
+        Operation::Collect(_) => "collect",
         Operation::KeepCounter(_) => "keep counter",
         Operation::Negotiate(_) => "negotiate",
         Operation::Query(_) => "query",

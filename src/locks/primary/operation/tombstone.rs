@@ -1,4 +1,4 @@
-//! *Tombstone*: reads or deletes the evidence of a release. Neither needs a retry, since a tombstone expires.
+//! *Tombstone*: reads the evidence of a release. Read-only, so cancellation needs no cleanup.
 
 use super::repair::write_guard;
 use super::{Cancelled, Completion, Encoder, Exchange, Replies};
@@ -8,18 +8,12 @@ use crate::primary::own_keys::TOMBSTONE;
 use crate::primary::{NoVoteReason, Ticket, Vote};
 use crate::protocol::Answer;
 
-/// An operation on the tombstone of this token's grant.
+/// The operation that reads the tombstone of this token's grant.
 #[derive(Debug)]
 pub struct Tombstone {
     pub resource: Resource,
     pub token: Token,
-    pub step: TombstoneStep,
-}
-
-#[derive(Debug)]
-pub enum TombstoneStep {
-    Read(Ticket<TombstoneVote>),
-    Delete,
+    pub ticket: Ticket<TombstoneVote>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,10 +37,7 @@ impl Exchange for Tombstone {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        out.literal(match self.step {
-            TombstoneStep::Read(_) => b"*2\r\n$3\r\nGET\r\n",
-            TombstoneStep::Delete => b"*2\r\n$3\r\nDEL\r\n",
-        });
+        out.literal(b"*2\r\n$3\r\nGET\r\n");
         write_guard(&self.resource, Token::grant_in(self.token.as_bytes()), out);
     }
 
@@ -56,20 +47,11 @@ impl Exchange for Tombstone {
 
     fn complete(&mut self, mut replies: Replies<'_>) -> Completion {
         let is_found = matches!(replies.next(), Answer::Bulk(value) if value == TOMBSTONE);
-        if let TombstoneStep::Read(ticket) = &mut self.step {
-            replies.cast(ticket, Ok(if is_found { TombstoneVote::Found } else { TombstoneVote::NotFound }));
-        }
+        replies.cast(&mut self.ticket, Ok(if is_found { TombstoneVote::Found } else { TombstoneVote::NotFound }));
         Completion::Done
     }
 
-    fn is_awaited(&self) -> bool {
-        matches!(self.step, TombstoneStep::Read(_))
-    }
-
     fn cancel(&mut self, cancelled: Cancelled, reason: NoVoteReason) -> bool {
-        match &mut self.step {
-            TombstoneStep::Read(ticket) => ticket.cancel(cancelled, reason),
-            TombstoneStep::Delete => false,
-        }
+        self.ticket.cancel(cancelled, reason)
     }
 }
