@@ -47,7 +47,7 @@ pub use self::one_key::{Consulted, CountChange, Evaluated, HeldKey, KeyChange};
 use self::one_key::{OneKey, is_hash_command, writes};
 pub use self::redisson::{Renewals, Watchdog};
 pub use self::scripts::{Form, FormError, Idiom, ScriptDigest, ScriptTexts};
-pub use self::shadow::{Guard, Purpose};
+pub use self::shadow::{Guard, Purpose, Take};
 pub use self::survey::{RelayedCall, RelayedLocks, Surveyed, Verdict};
 use crate::limits::WAITER_RETRY_MS;
 
@@ -155,7 +155,8 @@ impl Adopt {
     /// Returns the request's first argument that is an adopted key, or an empty slice if there is none. A script's text
     /// and key count are skipped.
     pub fn key_in<'a>(&self, request: &'a [Bytes]) -> &'a [u8] {
-        let is_script = request.first().is_some_and(|name| name.to_ascii_lowercase().starts_with(b"eval"));
+        let start = request.first().and_then(|name| name.first_chunk::<4>());
+        let is_script = start.is_some_and(|start| start.eq_ignore_ascii_case(b"eval"));
         request.iter().skip(if is_script { 3 } else { 1 }).find(|word| self.matches(word)).map_or(&[], |key| key)
     }
 
@@ -210,16 +211,15 @@ impl Adopt {
     pub fn read(&self, request: &[Bytes], longest_key: usize, texts: &ScriptTexts) -> Result<LockCode, CommandError> {
         let command = request.first().ok_or(CommandError::Syntax)?;
         let key = self.key_in(request);
-        let words: Vec<Bytes> = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         let scripting = SCRIPTING.into_iter().find(|name| name.as_bytes().eq_ignore_ascii_case(command));
         let (name, instructions) = match scripting {
-            Some(name) => (name, vec![self.script(name, key, &words, texts)?]),
-            None if command.eq_ignore_ascii_case(b"watch") && words.len() == 2 => ("watch", Vec::new()),
+            Some(name) => (name, vec![self.script(name, key, request, texts)?]),
+            None if command.eq_ignore_ascii_case(b"watch") && request.len() == 2 => ("watch", Vec::new()),
             None => {
                 let name = one_key::known(command).ok_or_else(|| refused(command, key))?;
                 // Validate with a dry run: a malformed command fails regardless of the key's state and the time.
-                OneKey::new(key, None, Some(0)).run(&words)?;
-                (name, vec![Instruction::Command(words)])
+                OneKey::new(key, None, Some(0)).run(request)?;
+                (name, vec![Instruction::Command(copy_words(request))])
             }
         };
         if key.len() > longest_key {
@@ -259,7 +259,8 @@ impl Adopt {
             return Err(digest.refused(key, "it uses a hash, which no declaration can describe".to_owned()));
         }
         // A description covers the script's lock only, so its other keys are left alone.
-        let keys: Vec<Bytes> = keys.iter().filter(|key| form.is_none() || self.matches(key)).cloned().collect();
+        let keys = keys.iter().filter(|key| form.is_none() || self.matches(key));
+        let keys: Vec<_> = keys.map(|key| Bytes::copy_from_slice(key)).collect();
         let text = match form {
             Some(form) => Some(form.text(&keys, arguments)),
             None if has_text => Some(Ok(script.clone())),
@@ -270,8 +271,14 @@ impl Adopt {
         let lua = text.and_then(|text| texts.parse(digest, &text)).map_err(|reason| digest.refused(key, reason))?;
         let access = if name.ends_with("_ro") { Access::ReadOnly } else { Access::ReadWrite };
         let patterns = Arc::clone(&self.patterns);
-        Ok(Instruction::Script(lua, Invocation { digest, keys, arguments: arguments.to_vec(), access, patterns }))
+        Ok(Instruction::Script(lua, Invocation { digest, keys, arguments: copy_words(arguments), access, patterns }))
     }
+}
+
+/// Copies words out of a read buffer, into one that they share.
+fn copy_words(words: &[Bytes]) -> Vec<Bytes> {
+    let mut buffer = Bytes::from(words.concat());
+    words.iter().map(|word| buffer.split_to(word.len())).collect()
 }
 
 /// Rewrites `SET key value XX` to `SET key value IFEQ value`, so that a late renewal learns that its lock is gone. With
@@ -514,13 +521,16 @@ impl LockCode {
     }
 
     fn run(&self, key: &mut OneKey<'_>) -> Result<Vec<Reply>, CommandError> {
-        let replies = self.instructions.iter().map(|instruction| match instruction {
-            Instruction::Command(words) if self.protects_holder => key.run(&xx_as_ifeq(words.clone())),
-            Instruction::Command(words) => key.run(words),
-            Instruction::Script(lua, call) => lua.evaluate(call, key),
-            Instruction::UnknownScript => Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into())),
-        });
-        replies.collect()
+        let mut replies = Vec::with_capacity(self.instructions.len());
+        for instruction in &self.instructions {
+            replies.push(match instruction {
+                Instruction::Command(words) if self.protects_holder => key.run(&xx_as_ifeq(words.clone()))?,
+                Instruction::Command(words) => key.run(words)?,
+                Instruction::Script(lua, call) => lua.evaluate(call, key)?,
+                Instruction::UnknownScript => Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into()),
+            });
+        }
+        Ok(replies)
     }
 
     /// Returns whether the client may be told to resend this code after a failure that had no effect.

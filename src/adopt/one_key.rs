@@ -40,6 +40,8 @@ pub(super) const WRITING: [&str; 16] = [
     "pexpireat",
 ];
 
+const SET_OPTIONS: [&[u8]; 9] = [b"nx", b"xx", b"ifeq", b"ex", b"px", b"exat", b"pxat", b"keepttl", b"get"];
+
 /// Upper bound for an expiry, in milliseconds. A server adds the current time to an expiry, and rejects one that
 /// overflows.
 const MAX_EXPIRY_MS: i64 = i64::MAX / 2;
@@ -470,10 +472,11 @@ impl<'a> OneKey<'a> {
         // Each holds the option and its argument, if it has one.
         let mut condition = None;
         let mut expiry = None;
-        let mut get = None::<(Vec<u8>, Option<&Bytes>)>;
+        let mut get = None::<(&[u8], Option<&Bytes>)>;
         let mut options = options.iter();
-        while let Some(option) = options.next().map(|option| option.to_ascii_lowercase()) {
-            let (group, has_argument) = match option.as_slice() {
+        while let Some(word) = options.next() {
+            let option = SET_OPTIONS.into_iter().find(|option| option.eq_ignore_ascii_case(word)).unwrap_or_default();
+            let (group, has_argument) = match option {
                 b"nx" | b"xx" => (&mut condition, false),
                 b"ifeq" => (&mut condition, true),
                 b"ex" | b"px" | b"exat" | b"pxat" => (&mut expiry, true),
@@ -482,12 +485,12 @@ impl<'a> OneKey<'a> {
                 _ => return Err(CommandError::Syntax),
             };
             let argument = has_argument.then(|| options.next().ok_or(CommandError::Syntax)).transpose()?;
-            if group.replace((option.clone(), argument)).is_some_and(|(previous, _)| previous != option) {
+            if group.replace((option, argument)).is_some_and(|(previous, _)| previous != option) {
                 return Err(CommandError::Syntax);
             }
         }
         let (left_ms, is_expiry_set) = match expiry {
-            Some((unit, Some(time))) => (Some(self.parse_ttl("set", &unit, time)?), true),
+            Some((unit, Some(time))) => (Some(self.parse_ttl("set", unit, time)?), true),
             Some((_, None)) => (self.held.as_ref().and_then(|held| Some(held.left_ms?.max(1))), self.is_expiry_set),
             None => (None, true),
         };
@@ -495,9 +498,7 @@ impl<'a> OneKey<'a> {
         let may_write = match condition {
             Some((_, Some(expected))) => self.is_held_by(expected)?,
             // Lock code renews with `XX`, and must not fail with an error once RLOCK has the lock.
-            Some((option, None)) if option == b"xx" => {
-                self.consult(Consulted::Value).is_some_and(|held| held.by == HeldBy::Value)
-            }
+            Some((b"xx", None)) => self.consult(Consulted::Value).is_some_and(|held| held.by == HeldBy::Value),
             Some((_, None)) => !self.exists(),
             None => true,
         };

@@ -238,7 +238,8 @@ impl ScriptTexts {
 
     /// Parses `text`. The tree is kept if that is the cached text of `digest`, and as short as lock scripts are.
     pub(super) fn parse(&self, digest: ScriptDigest, text: &Bytes) -> Result<Arc<Lua>, String> {
-        let parse = || Lua::parse(text).map(Arc::new);
+        // The tree refers to its text, which may be part of a read buffer.
+        let parse = || Lua::parse(&Bytes::copy_from_slice(text)).map(Arc::new);
         let kept = |script: &CachedScript| {
             let is_kept = text.len() <= LOCK_SCRIPT_BYTES && script.text.as_ref() == Some(text);
             is_kept.then(|| script.parsed.0.get_or_init(parse).clone())

@@ -14,10 +14,13 @@ use bytes::Bytes;
 use redlock_resp::Reply;
 
 use crate::limits::WAITER_RETRY_MS;
-use crate::one_key::{deletes_only, is_hash_command, writes};
+use crate::one_key::{deletes_only, is_hash_command, known, writes};
 use crate::{HeldKey, Instruction, KeyChange, LockCode, ScriptDigest, hash_value};
 
 const GUARD: &str = include_str!("guard.lua");
+
+/// The length of a call that checks a `SET … NX PX`.
+const USUAL_WORDS: usize = 17;
 
 /// Why the guard writes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,6 +33,14 @@ pub enum Purpose {
     /// For a lock that is held already, which a full server must not end.
     #[default]
     Keep,
+}
+
+/// How code takes a free lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Take {
+    WithExpiry,
+    /// As `SETNX` does.
+    WithoutExpiry,
 }
 
 /// A call of the guard. Entries are named by letters and digits.
@@ -62,7 +73,8 @@ impl Guard<'_> {
         let (added, ttl) = self.added.unwrap_or_default();
         let kind = if self.is_hash { "hash" } else { "string" };
 
-        let mut words = vec![command.into(), script, "1".into(), Bytes::copy_from_slice(key), kind.into()];
+        let mut words = Vec::with_capacity(USUAL_WORDS);
+        words.extend([command.into(), script, "1".into(), Bytes::copy_from_slice(key), kind.into()]);
         words.extend([Bytes::copy_from_slice(added), ttl.as_millis().to_string().into()]);
 
         // To drop an entry that no shadow has is a write, which a read-only user may not make.
@@ -104,17 +116,17 @@ impl LockCode {
 
     /// Whether the code names a command on a hash.
     pub fn uses_hash(&self) -> bool {
-        self.command_names().any(|name| str::from_utf8(&name.to_ascii_lowercase()).is_ok_and(is_hash_command))
+        self.command_names().any(|name| known(name).is_some_and(is_hash_command))
     }
 
-    /// Whether the code takes a free lock. Unlike [`Self::may_lock`], this also sees a command whose name a script builds.
-    pub fn takes_free_lock(&self, now_ms: Option<u64>) -> bool {
-        self.evaluate(None, now_ms).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(..)))
-    }
-
-    /// Whether the code takes a free lock without giving it an expiry, as `SETNX` does.
-    pub fn takes_without_expiry(&self, now_ms: Option<u64>) -> bool {
-        self.evaluate(None, now_ms).is_ok_and(|on_free| matches!(on_free.change, KeyChange::Take(_, None)))
+    /// Returns how the code takes a free lock, if it does. Unlike [`Self::may_lock`], this also sees a command whose name a script
+    /// builds.
+    pub fn take_of_free_lock(&self, now_ms: Option<u64>) -> Option<Take> {
+        match self.evaluate(None, now_ms).ok()?.change {
+            KeyChange::Take(_, Some(_)) => Some(Take::WithExpiry),
+            KeyChange::Take(_, None) => Some(Take::WithoutExpiry),
+            _ => None,
+        }
     }
 
     /// Returns the replies for a client that does not hold the lock and cannot take it, unless the code would change another

@@ -32,7 +32,7 @@
 //! An acquisition and a read take one round trip each. A reply may show only a state that a quorum has accepted, so the
 //! first read after an acquisition also confirms it with a proposal. A renewal takes three: the read, the promises and
 //! the accept. So does a release, or four if a primary lacks the record. The proxy that last wrote the record saves the
-//! read. If every primary has granted a string, the granting proxy releases it in one round trip.
+//! read.
 //!
 //! Under contention, a command is retried for two seconds, or four times `node_timeout_ms` if that is longer. The reply
 //! is then `TRYAGAIN`, or a refusal for an acquisition that has lost to a holder. After 2^28 renewals the ballots run
@@ -405,7 +405,7 @@ impl<'a> Execution<'a> {
             return Ok(None);
         }
         if let Some(last) = last_write {
-            let served = Box::pin(self.try_on_last_write(&last)).await?;
+            let served = self.try_on_last_write(&last).await?;
             if served.is_some() || self.doubt.is_some() {
                 return Ok(served);
             }

@@ -20,6 +20,35 @@ enum BlockEnd {
     Return(Vec<LuaValue>),
 }
 
+/// The values of an expression. Only a call can have another number than one, so the others allocate no list.
+enum Values {
+    One(LuaValue),
+    List(Vec<LuaValue>),
+}
+
+impl Values {
+    fn as_slice(&self) -> &[LuaValue] {
+        match self {
+            Self::One(value) => std::slice::from_ref(value),
+            Self::List(values) => values,
+        }
+    }
+
+    fn into_first(self) -> LuaValue {
+        match self {
+            Self::One(value) => value,
+            Self::List(values) => first(values),
+        }
+    }
+
+    fn append_to(self, list: &mut Vec<LuaValue>) {
+        match self {
+            Self::One(value) => list.push(value),
+            Self::List(values) => list.extend(values),
+        }
+    }
+}
+
 pub(super) struct Evaluation<'a, 'key> {
     lua: &'a Lua,
     pub(super) access: Access,
@@ -246,28 +275,28 @@ impl<'a, 'key> Evaluation<'a, 'key> {
     /// values, and each of the others exactly one.
     fn all(&mut self, expressions: &[ExpressionId]) -> Result<Vec<LuaValue>, Halt> {
         let Some((last, others)) = expressions.split_last() else { return Ok(Vec::new()) };
-        let mut values = Vec::new();
+        let mut values = Vec::with_capacity(expressions.len());
         for other in others {
             values.push(self.value(*other)?);
         }
-        values.extend(self.values(*last)?);
+        self.values(*last)?.append_to(&mut values);
         Ok(values)
     }
 
     fn value(&mut self, expression: ExpressionId) -> Result<LuaValue, Halt> {
-        let value = first(self.values(expression)?);
+        let value = self.values(expression)?.into_first();
         value.require_known().map(|()| value)
     }
 
-    fn values(&mut self, expression: ExpressionId) -> Result<Vec<LuaValue>, Halt> {
+    fn values(&mut self, expression: ExpressionId) -> Result<Values, Halt> {
         let (expression, line) = &self.lua.expressions[expression.0];
         let values = self.nested(|run| run.expression(expression, *line))?;
-        values.iter().try_for_each(|value| self.charge_for(value))?;
+        values.as_slice().iter().try_for_each(|value| self.charge_for(value))?;
         self.line = *line;
         Ok(values)
     }
 
-    fn expression(&mut self, expression: &Expression, line: usize) -> Result<Vec<LuaValue>, Halt> {
+    fn expression(&mut self, expression: &Expression, line: usize) -> Result<Values, Halt> {
         let value = match *expression {
             Expression::Constant(ref value) => value.clone(),
             Expression::Variable { slot, .. } => self.variables[slot].clone(),
@@ -284,7 +313,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                 let LuaValue::Function(builtin) = function else {
                     return Err(self.operand_error("call", from, &function));
                 };
-                return self.call_from_script(builtin, &arguments);
+                return self.call_from_script(builtin, &arguments).map(Values::List);
             }
             Expression::Method(builtin, ref from) => {
                 let arguments = self.all(from)?;
@@ -294,22 +323,22 @@ impl<'a, 'key> Evaluation<'a, 'key> {
                     Some((from, other)) if !matches!(other, LuaValue::Text(_)) => {
                         Err(self.operand_error("index", *from, other))
                     }
-                    _ => self.call_from_script(builtin, &arguments),
+                    _ => self.call_from_script(builtin, &arguments).map(Values::List),
                 };
             }
             Expression::LocalCall(function, ref arguments) => {
                 let arguments = self.all(arguments)?;
-                return self.call_local(function, arguments);
+                return self.call_local(function, arguments).map(Values::List);
             }
             Expression::ProtectedCall(function, ref arguments) => {
                 let arguments = self.all(arguments)?;
-                return protected(self.call_local(function, arguments));
+                return protected(self.call_local(function, arguments)).map(Values::List);
             }
             Expression::Unary(operator, operand) => self.unary(operator, operand, line)?,
             Expression::Binary(operator, left, right) => self.binary(operator, [left, right], line)?,
             Expression::Table(ref entries) => self.table(entries)?,
         };
-        Ok(vec![value])
+        Ok(Values::One(value))
     }
 
     fn call_local(&mut self, function: usize, arguments: Vec<LuaValue>) -> Result<Vec<LuaValue>, Halt> {
@@ -337,7 +366,7 @@ impl<'a, 'key> Evaluation<'a, 'key> {
             match key.map(|key| self.value(key)).transpose()? {
                 Some(key @ LuaValue::Text(_)) => table.set(key, self.value(*value)?)?,
                 Some(_) => return Err(Halt::Unsupported("it writes a table with keys that are no names".to_owned())),
-                None if count == entries.len() => table.list.extend(self.values(*value)?),
+                None if count == entries.len() => self.values(*value)?.append_to(&mut table.list),
                 None => table.list.push(self.value(*value)?),
             }
         }

@@ -13,7 +13,6 @@
 //!
 //! A stored record may lack the format tag, and be random throughout. It is read as a grant whose ballots are all 0.
 
-use alloc::format;
 use core::fmt;
 
 use bytes::Bytes;
@@ -103,6 +102,11 @@ impl AdoptedRecord {
     /// key modified.
     pub fn version_id(&self) -> Bytes {
         [self.grant(), &self.version.to_be_bytes()].concat().into()
+    }
+
+    /// Whether both have the same [`version_id`](Self::version_id).
+    pub fn has_version_of(&self, other: &Self) -> bool {
+        self.version == other.version && self.grant() == other.grant()
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -204,9 +208,16 @@ impl AdoptedRecord {
     }
 
     fn with(&self, value: &[u8], [version, accepted, promised]: [u32; 3]) -> Self {
-        let state = format!("{FORMAT}{version:07X}{accepted:07X}{promised:07X}");
-        Self { bytes: [value, b":", self.grant(), state.as_bytes()].concat().into(), version, accepted, promised }
+        let ballots = [version, accepted, promised].map(digits_of);
+        let bytes = [value, b":", self.grant(), FORMAT.as_bytes(), ballots.as_flattened()].concat().into();
+        Self { bytes, version, accepted, promised }
     }
+}
+
+/// Formats a ballot, which is at most [`RELEASED`].
+fn digits_of(ballot: u32) -> [u8; BALLOT_DIGITS] {
+    debug_assert!(ballot <= RELEASED);
+    core::array::from_fn(|index| b"0123456789ABCDEF"[(ballot >> (4 * (BALLOT_DIGITS - 1 - index)) & 0xF) as usize])
 }
 
 /// Parses the version, the accepted ballot and the promised ballot from the end of a record. Returns `None` if it has

@@ -136,7 +136,7 @@ impl Precedence {
 
     /// Whether this very version is known to precede the command, or a prompt reply has shown it.
     pub fn knows_version(&self, record: &AdoptedRecord) -> bool {
-        self.records().any(|known| known.version_id() == record.version_id())
+        self.records().any(|known| known.has_version_of(record))
     }
 
     /// Records outlive their ttl by `margin`, so for that long after a timely command no other grant can begin.

@@ -57,7 +57,7 @@ impl<T: Entry> Recent<T> {
     /// Changes the entry if it has the grant and the version of `record`.
     pub(super) fn update(&self, resource: &Resource, record: &AdoptedRecord, change: impl FnOnce(&mut T)) {
         if let Some((entry, _)) = self.0.lock().by_name.get_mut(resource)
-            && entry.record().version_id() == record.version_id()
+            && entry.record().has_version_of(record)
         {
             change(entry);
         }

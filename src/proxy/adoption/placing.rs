@@ -7,7 +7,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
-use redlock_adopt::{Guard, KeyChange, LockCode, Purpose, shown};
+use redlock_adopt::{Guard, KeyChange, LockCode, Purpose, Take, shown};
 use redlock_core::adoption::{Entry, Found, Home, OnFree, Placing, Reach, Seen, Stage, Step};
 use redlock_core::lock::Ttl;
 use redlock_locks::adopted::{Served, Unserved};
@@ -37,7 +37,6 @@ const UNKNOWN_GRANT: &[u8] = b"unknown";
 type Stepped = Result<ControlFlow<KeyOutcome, Seen>, Reply>;
 
 /// One run of a lock's code.
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Run<'a> {
     code: &'a LockCode,
     link: &'a UpstreamLink,
@@ -45,7 +44,8 @@ pub(super) struct Run<'a> {
     client: &'a Arc<ClientPresence>,
     known: Arc<Known>,
     may_lock: bool,
-    takes_free_lock: bool,
+    /// `None` unless the code takes a free lock.
+    take: Option<Take>,
     /// The database that has claimed one of the lock's patterns, if that is not the client's.
     claimant: Option<u32>,
     /// The name of the command's entry in the shadow, and its end.
@@ -64,16 +64,15 @@ impl<'a> Run<'a> {
         adoption: &'a Adoption,
         client: &'a Arc<ClientPresence>,
     ) -> Self {
-        let takes_free_lock = code.takes_free_lock(adoption.coordinator.wall_clock_ms());
-        let (known, may_lock) = (adoption.patterns.known(), takes_free_lock || code.may_lock());
+        let take = code.take_of_free_lock(adoption.coordinator.wall_clock_ms());
         Self {
             code,
             link,
             adoption,
             client,
-            known,
-            may_lock,
-            takes_free_lock,
+            known: adoption.patterns.known(),
+            may_lock: take.is_some() || code.may_lock(),
+            take,
             claimant: None,
             entry: None,
             may_lack_entry: false,
@@ -125,7 +124,7 @@ impl<'a> Run<'a> {
             return Err(Reply::Error(UPSTREAM_IS_PRIMARY.into()));
         }
 
-        let usual_entry = match (self.takes_free_lock, self.may_lock) {
+        let usual_entry = match (self.take.is_some(), self.may_lock) {
             (true, _) if self.is_try() => Entry::IfFree,
             (true, _) => Entry::Always,
             (false, true) => Entry::IfShadow,
@@ -161,8 +160,7 @@ impl<'a> Run<'a> {
 
     fn home(&self) -> Home {
         // A lock without an expiry can live only on the upstream.
-        let lacks_expiry = self.takes_free_lock && self.code.takes_without_expiry(self.now_ms());
-        let needs_upstream = lacks_expiry || self.claimant.is_some();
+        let needs_upstream = self.take == Some(Take::WithoutExpiry) || self.claimant.is_some();
         let is_unshadowed = self.known.of(self.key()).any(|pattern| pattern.usage.lock().has_unshadowed_proxy());
 
         match self.stage() {
@@ -181,7 +179,7 @@ impl<'a> Run<'a> {
         let purpose = match entry {
             Entry::None | Entry::IfFree if self.is_try() => Purpose::Try,
             Entry::IfShadow => Purpose::Renew,
-            _ if self.takes_free_lock && !is_held => Purpose::Take,
+            _ if self.take.is_some() && !is_held => Purpose::Take,
             _ => Purpose::Keep,
         };
 
@@ -197,7 +195,7 @@ impl<'a> Run<'a> {
         };
 
         self.entry = matches!(found, Ok(Found::Entered) | Err(_)).then_some((name, ends));
-        self.may_lack_entry = purpose == Purpose::Keep && self.takes_free_lock;
+        self.may_lack_entry = purpose == Purpose::Keep && self.take.is_some();
         match found {
             Ok(found) => Ok(Continue(Seen::Guard(found))),
             Err(Unguarded::Unavailable(reply)) if self.is_watchdog && self.claimant.is_none() => {
@@ -294,9 +292,9 @@ impl<'a> Run<'a> {
     async fn run_on_upstream(&self, on_free: OnFree) -> Stepped {
         self.known.note_met(self.key());
         match self.claimant {
-            _ if on_free == OnFree::Skip || !self.takes_free_lock => {}
+            _ if on_free == OnFree::Skip || self.take.is_none() => {}
             Some(database) => self.adoption.report_other_database(self.key(), database),
-            None if self.code.takes_without_expiry(self.now_ms()) => self.adoption.report_missing_expiry(self.key()),
+            None if self.take == Some(Take::WithoutExpiry) => self.adoption.report_missing_expiry(self.key()),
             None => {}
         }
         Ok(enclosed::run(self.code, on_free, self.link, self.adoption, self.client)
@@ -341,7 +339,7 @@ impl<'a> Run<'a> {
 
     /// Whether the code takes a free lock, and cannot end a held one.
     fn is_try(&self) -> bool {
-        self.takes_free_lock && !self.code.may_delete()
+        self.take.is_some() && !self.code.may_delete()
     }
 
     /// A command's entry outlasts the lock even if the proxy fails right after its reply.

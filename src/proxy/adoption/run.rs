@@ -112,28 +112,30 @@ impl Changed for AdoptedReply {
 
 /// Runs a command or transaction on adopted locks against the primaries, and returns its outcome. Its locks are
 /// processed concurrently, and kept for their whole ttl until the reply's `turn`.
-pub(super) async fn run(command: Adopted, adoption: Arc<Adoption>, caller: Caller) -> Outcome {
+pub(super) async fn run(mut command: Adopted, adoption: Arc<Adoption>, caller: Caller) -> Outcome {
     let Caller { presence, link, turn, .. } = caller;
-    let (shape, codes) = match command {
-        Adopted::Alone(code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![code]),
+    let serve = |code| Run::new(code, &link, &adoption, &presence).serve();
+    let (shape, mut outcomes) = match command {
+        // The future of a run is large, and `join_all` would move it to an allocation of its own.
+        Adopted::Alone(ref code) => (ReplyShape::Command(ExecElement::Lock(0)), vec![serve(code).await]),
+        Adopted::Transaction(ref codes, ref mut elements) => {
+            (ReplyShape::Exec(std::mem::take(elements)), join_all(codes.iter().map(serve)).await)
+        }
         Adopted::Bulk(keys) => return Outcome::Reply(Box::pin(bulk::run(keys, &link, &adoption, &presence)).await),
-        Adopted::Transaction(codes, elements) => (ReplyShape::Exec(elements), codes),
         Adopted::Renewals(renewals) => {
             return Outcome::Reply(Box::pin(watchdog::renew(renewals, link, adoption)).await);
         }
     };
 
-    let mut outcomes = join_all(codes.iter().map(|code| Run::new(code, &link, &adoption, &presence).serve())).await;
     if turn.is_some() || outcomes.len() > 1 {
         let turn = OptionFuture::from(turn).shared();
         join_all(outcomes.iter_mut().map(|outcome| outcome.keep_until(turn.clone(), &adoption.locks))).await;
     }
 
-    let is_alone = matches!(shape, ReplyShape::Command(_));
     let reply = AdoptedReply { outcomes, shape, locks: Arc::clone(&adoption.locks) };
     if reply.outcomes.iter().any(|outcome| outcome.change != KeyChange::Nothing || !outcome.deferred.is_empty()) {
         Outcome::Changed(Box::new(reply))
-    } else if is_alone && codes.iter().any(|code| code.takes_free_lock(Some(0))) {
+    } else if command.takes() {
         Outcome::NotTaken(reply.reply())
     } else {
         Outcome::Reply(reply.reply())

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use redlock_adopt::{Bulk, Evaluated, KeyChange, LockCode, Renewals};
+use redlock_adopt::{Bulk, LockCode, Renewals};
 use redlock_resp::{NextWord, Words};
 
 use super::relayed::KeyPositions;
@@ -78,7 +78,7 @@ impl Adopted {
     /// their client is gone. Always false for an `EXEC`, since its transaction has already begun.
     pub fn takes(&self) -> bool {
         let Self::Alone(code) = self else { return false };
-        matches!(code.evaluate(None, Some(0)), Ok(Evaluated { change: KeyChange::Take(..), .. }))
+        code.take_of_free_lock(Some(0)).is_some()
     }
 }
 
