@@ -4,13 +4,22 @@
 FROM rust:1.100.1-slim-trixie AS build
 # Linked with glibc, because musl does not apply `search` domains to a name such as `redis.prod`.
 WORKDIR /source
+# `--build-arg OPTIMIZE=1` adds profile-guided optimization, which doubles the build's time. Its training needs a server.
+ARG OPTIMIZE=
+# hadolint ignore=DL3008
+RUN if [ -n "$OPTIMIZE" ]; then \
+      apt-get update && apt-get install --yes --no-install-recommends valkey-server && rm -rf /var/lib/apt/lists/*; \
+    fi
 COPY . .
 # Cache mounts keep the compiled dependencies across builds. They are not part of the image, so the binary is copied
 # out.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
-    cargo build --release --locked --bin redlock-proxy \
-    && cp target/release/redlock-proxy /usr/local/bin/
+    if [ -n "$OPTIMIZE" ]; then \
+      program=$(scripts/optimize) && cp "$program" /usr/local/bin/; \
+    else \
+      cargo build --release --locked --bin redlock-proxy && cp target/release/redlock-proxy /usr/local/bin/; \
+    fi
 
 # ---- run
 # The Helm chart uses this image's bash, coreutils and `getent`.

@@ -175,11 +175,12 @@ bench: linux ## benchmark locks and the relay against baselines, Redlock librari
 
 .PHONY: dist
 dist: static_target = $(shell uname -m)-unknown-linux-musl
-dist: linux ## a .deb, and an archive with a static binary for any Linux, in target/dist (14 min)
-	@scripts/tools musl cargo-deb
-	$(CARGO) build --locked --release --bin redlock-proxy
-	TARGET_CC=musl-gcc $(CARGO) build --locked --release --target $(static_target) --bin redlock-proxy
-	scripts/dist "$${CARGO_TARGET_DIR:-target}/release/redlock-proxy" "$${CARGO_TARGET_DIR:-target}/$(static_target)/release/redlock-proxy"
+dist: linux ## a .deb, and an archive with a static binary for any Linux, in target/dist, both profile-guided (30 min)
+	@scripts/tools redis musl cargo-deb
+	export CARGO="$(CARGO)" PATH="$(cached_tools):$$PATH" \
+	  && dynamic=$$(scripts/optimize) \
+	  && static=$$(TARGET_CC=musl-gcc scripts/optimize $(static_target)) \
+	  && scripts/dist "$$dynamic" "$$static"
 
 .PHONY: package
 package: root ## test the .deb in a clean Debian, and the archive in an empty root: of the debug build, or with DIST=1 those of `dist` (needs root)
