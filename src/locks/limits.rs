@@ -107,10 +107,12 @@ pub const REFILL_WAIT_MS: RangeInclusive<u64> = REFILL_WAIT_MS_DEFAULT..=60_000;
 pub const REFILL_WAIT_MS_DEFAULT: u64 = 500;
 /// The timeout of a `SAVE`.
 pub const SEAL_SAVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bounds on the number of keys per `SCAN` of a refill. The largest blocks a server for about 5 ms.
-pub const REFILL_PAGE: RangeInclusive<usize> = 200..=10_000;
+/// Bounds on the number of keys per `SCAN` of a refill. The largest blocks a server for a few milliseconds.
+pub const REFILL_PAGE: RangeInclusive<usize> = 200..=5_000;
 /// How much longer than a short round trip a refill's request may take before its pages shrink.
 pub const REFILL_REQUEST_WORK: Duration = Duration::from_millis(50);
+/// The same for work that nobody waits for, such as a periodic rehearsal.
+pub const BACKGROUND_REQUEST_WORK: Duration = Duration::from_millis(2);
 /// Number of keys that a refill reads per script call. The server is blocked while it runs the script.
 pub const REFILL_READ_BATCH: usize = 100;
 /// Number of keys per `MGET` of a refill.

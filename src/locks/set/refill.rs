@@ -111,7 +111,7 @@ pub enum Stored {
     /// The key holds application data and cannot be a lock: it has no expiry, or is a string too long for a token.
     Data,
     Text(Bytes, u64),
-    /// A shared lock: each holder's token with its ttl, and then the ttl of the key.
+    /// A shared lock: each holder's token with its ttl, in the order of the tokens, and then the ttl of the key.
     Set(Vec<(Bytes, u64)>, u64),
     /// A key of another type.
     Other(u64),
@@ -325,6 +325,8 @@ impl Refiller {
         if voting < needed {
             return Err(RefillError::FewSources(voting, needed));
         }
+
+        let _hurry = self.set.hurry();
         let node = self.set.node;
         let members: Vec<NodeId> = [node].into_iter().chain(order.sources.iter().map(|(source, _)| *source)).collect();
         if order.kind == RefillKind::Prepare {

@@ -44,6 +44,9 @@ const REMIND_AFTER: Duration = Duration::from_secs(30);
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A check reads all keys, and may have to wait for another that does. This suffices for tens of millions.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(2);
+/// A busy proxy may miss one.
+const LIVENESS_TRIES: u32 = 3;
 
 /// Runs `redlock-proxy primaries`. Without the action `apply` or `begin`, it prints the state of the primaries, and
 /// exits with 0 if one of them can be restarted without losing the quorum, and with 1 if not.
@@ -251,9 +254,12 @@ impl fmt::Display for Set {
 }
 
 /// Fetches the state of the primaries, and the proxy's judgement of a restart.
-async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
-    let mut proxy = Proxy::connect(proxy).await?;
-    let checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], CHECK_TIMEOUT).await?;
+async fn fetch_set(endpoint: &Endpoint) -> io::Result<Set> {
+    let mut proxy = Proxy::connect(endpoint).await?;
+    let checked = tokio::select! {
+        checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], CHECK_TIMEOUT) => checked?,
+        error = until_silent(endpoint) => return Err(error),
+    };
     let Answer::Array(checked) = checked else { return Err(not_a_proxy()) };
     let obstacles = checked.iter().map(obstacle).collect::<io::Result<_>>()?;
 
@@ -267,6 +273,19 @@ async fn fetch_set(proxy: &Endpoint) -> io::Result<Set> {
     let quorum = info_field(&info, "quorum").and_then(|quorum| quorum.parse().ok()).ok_or_else(not_a_proxy)?;
     let is_new = info_field(&info, "set_wait") == Some("new_set");
     Ok(Set { primaries, quorum, is_new, pause_ms, max_ttl_note, youth_note, obstacles })
+}
+
+/// Returns once the proxy answers no new connection either, which tells a frozen proxy from a long check.
+async fn until_silent(endpoint: &Endpoint) -> io::Error {
+    let mut silences = 0;
+    loop {
+        sleep(LIVENESS_INTERVAL).await;
+        let silence = Proxy::connect(endpoint).await.err().filter(|error| error.kind() == io::ErrorKind::TimedOut);
+        silences = if silence.is_some() { silences + 1 } else { 0 };
+        if let Some(error) = silence.filter(|_| silences == LIVENESS_TRIES) {
+            return error;
+        }
+    }
 }
 
 fn obstacle(answer: &Answer) -> io::Result<Obstacle> {

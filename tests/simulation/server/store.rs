@@ -267,8 +267,7 @@ impl Store {
             (b"zscore", [member]) => {
                 return Ok(members.iter().find(|it| it.1 == member).map_or(Answer::Null, |it| score(&it.0)));
             }
-            (b"zcard", []) => return Ok(count(size)),
-            (b"zcount", [b"-inf", b"+inf"]) => return Ok(count(size)),
+            (b"zcard", []) | (b"zcount", [b"-inf", b"+inf"]) => return Ok(count(size)),
             (b"zcount", [min, b"+inf"]) => return Ok(count(members.iter().filter(|it| it.0 >= number(min)).count())),
             (b"zrange", [first, last, options @ ..]) if matches!(options, [] | [b"withscores"]) => {
                 let size = i64::try_from(size).expect("few members");

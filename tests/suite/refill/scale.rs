@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use support::resp::encode_command;
-use support::{Fleet, Kind, Relay, Server, Value, eventually};
+use support::{Fleet, Kind, Relay, Server, Value, eventually, run_program};
 
 use super::rolling::call_all;
 use super::{HOUR, options, refilled};
-use crate::common::{patient, searched, settled, start};
+use crate::common::{PROXY, patient, searched, settled, start};
 
 /// Adds `ARGV[1]` readers to `KEYS[1]`, of which each expires a millisecond after the one before.
 const ADD_READERS: &str = "local ends = redis.call('time')[1] * 1000 + 3600000
@@ -45,6 +45,32 @@ async fn distant_locks_take_few_round_trips() {
     let pages = fleet[1].calls("scan").await - checked;
     assert!(pages <= 45, "the refill's two passes read {pages} pages");
     assert_eq!(fleet.locks().await.len(), 3 * LOCKS);
+}
+
+#[tokio::test]
+async fn a_check_may_take_long_but_not_on_a_frozen_proxy() {
+    let fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(fleet.addresses())).await;
+    let relay = Relay::start(proxy.address());
+    let arguments = ["primaries", "--via", &relay.address()];
+
+    relay.hold_from("CHECK");
+    let delay = async {
+        relay.holding().await;
+        let connections = relay.accepted();
+        eventually(async || relay.accepted() >= connections + 4, "several tests for liveness").await;
+        relay.heal();
+    };
+    let (output, ()) = tokio::join!(run_program(PROXY, &arguments, &[]), delay);
+    assert!(output.status.success(), "{output:?}");
+
+    relay.hold_from("CHECK");
+    let freeze = async {
+        relay.holding().await;
+        proxy.pause();
+    };
+    let (output, ()) = tokio::join!(run_program(PROXY, &arguments, &[]), freeze);
+    assert_eq!(output.status.code(), Some(69), "{output:?}");
 }
 
 #[apply(simulated)]

@@ -51,6 +51,12 @@ impl Rehearsals {
 impl Primaries {
     /// Returns the obstacles to a restart, after a rehearsal if that can matter. Concurrent callers share one.
     pub async fn rehearse(&self) -> Vec<Obstacle> {
+        // This also speeds up a periodic rehearsal that it has to wait for.
+        let _hurry = self.rehearsals.refiller.as_ref().map(|refiller| refiller.set.hurry());
+        self.rehearse_in_turn().await
+    }
+
+    async fn rehearse_in_turn(&self) -> Vec<Obstacle> {
         let asked = Instant::now();
         let mut began = self.rehearsals.began.lock().await;
         if *began <= Some(asked) {
@@ -113,7 +119,7 @@ impl Primaries {
         loop {
             sleep(OBSTACLE_LOG_INTERVAL).await;
             let began = Instant::now();
-            if !lacks_votes(&self.judge(false).obstacles) && !lacks_votes(&self.rehearse().await) {
+            if !lacks_votes(&self.judge(false).obstacles) && !lacks_votes(&self.rehearse_in_turn().await) {
                 sleep(REHEARSAL_INTERVAL.max(began.elapsed() * REHEARSAL_PAUSE_FACTOR)).await;
             }
         }

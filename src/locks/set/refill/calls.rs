@@ -63,7 +63,9 @@ fn parse_stored(left: &Answer, found: Answer) -> Option<Stored> {
         Answer::Integer(2) => Some(Stored::Data),
         Answer::Bulk(value) => Some(Stored::Text(value, millis(left)?)),
         Answer::Array(members) => {
-            Some(Stored::Set(members.chunks(2).map(member).collect::<Option<_>>()?, millis(left)?))
+            let mut readers: Vec<_> = members.chunks(2).map(member).collect::<Option<_>>()?;
+            readers.sort_unstable();
+            Some(Stored::Set(readers, millis(left)?))
         }
         _ => None,
     }

@@ -38,11 +38,12 @@ impl Refiller {
     ) -> Refilled<()> {
         self.set.check_vetoes(voters).await?;
 
-        // One connection to each voter scans, while the others read the pages before.
+        // In a hurry, one connection to each voter scans while the others read the pages before.
+        let pages_at_once = if self.set.is_hurried() { REFILL_CONNECTIONS - 1 } else { 1 };
         let scans = Scans { scans: voters.iter().copied().map(Scan::new).collect(), seen: ScannedNames::new() };
         let pages = stream::try_unfold(scans, |scans| self.next_page(scans));
         let check = |names| self.check_page(voters, names, quarantine, census);
-        pages.try_for_each_concurrent(REFILL_CONNECTIONS - 1, check).await?;
+        pages.try_for_each_concurrent(pages_at_once, check).await?;
 
         let Some(census) = census else { return Ok(()) };
         try_join_all(voters.iter().map(|node| self.check_expiries(*node, quarantine, census))).await.map(drop)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::limits::{PRIMARIES, REFILL_PAGE, REFILL_REQUEST_WORK};
+use crate::limits::{PRIMARIES, REFILL_PAGE};
 use crate::lock::NodeId;
 
 /// One iteration over a primary's keys.
@@ -36,9 +36,9 @@ impl Scan {
         Self { node, cursor: Some(0), listed: None, has_shown_marker: false, page_size, slow_before: None }
     }
 
-    /// Starts with large pages, for a primary on which no lock operation waits.
-    pub(super) fn hurried(node: NodeId) -> Self {
-        Self { page_size: REFILL_PAGE.end() / 2, ..Self::new(node) }
+    /// Starts with the largest pages, for a primary on which no lock operation waits.
+    pub(super) fn unrestrained(node: NodeId) -> Self {
+        Self { page_size: *REFILL_PAGE.end(), ..Self::new(node) }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -59,12 +59,12 @@ impl Scan {
 }
 
 impl Delays {
-    /// Records a request that has taken `time`. At a distance it may work for as long as it travels.
-    pub(super) fn record(&mut self, node: NodeId, time: Duration) {
+    /// Records a request that has taken `time`. It may work for the `allowance`, or for as long as it travels.
+    pub(super) fn record(&mut self, node: NodeId, time: Duration, allowance: Duration) {
         let round_trip = self.round_trips[node.index()].map_or(time, |quickest| quickest.min(time));
         self.round_trips[node.index()] = Some(round_trip);
 
-        if time > round_trip + round_trip.max(REFILL_REQUEST_WORK) {
+        if time > round_trip + round_trip.max(allowance) {
             self.record_slow();
         }
     }

@@ -91,6 +91,7 @@ impl Copying<'_> {
     /// Returns the time from which on the target has all the records that the source had.
     async fn run(mut self) -> Refilled<Moment> {
         let set = &self.refiller.set;
+        let _hurry = (!self.target_votes()).then(|| set.hurry());
         match set.check_vetoes(&[set.node, self.order.source]).await {
             Ok(()) | Err(RefillError::Upstream) => {}
             Err(error) => return Err(error),
@@ -300,7 +301,10 @@ impl Stored {
     fn left_of(&self, record: &[u8]) -> Option<u64> {
         match self {
             Self::Text(own, left_ms) => (Token::grant_in(own) == Token::grant_in(record)).then_some(*left_ms),
-            Self::Set(readers, _) => readers.iter().find(|(token, _)| token == record).map(|(_, left_ms)| *left_ms),
+            Self::Set(readers, _) => {
+                let index = readers.binary_search_by(|(token, _)| token[..].cmp(record)).ok()?;
+                Some(readers[index].1)
+            }
             Self::Nothing | Self::Data | Self::Other(_) => None,
         }
     }
@@ -317,3 +321,6 @@ impl Stored {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

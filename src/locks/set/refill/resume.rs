@@ -19,7 +19,7 @@ impl Attempt<'_> {
         let Refiller { set, clock, drift, .. } = self.refiller;
         self.begins = self.begins.max(clock.now().after(CLOCK_GAIN));
         self.report().await?;
-        let mut scan = Scan::hurried(self.node);
+        let mut scan = Scan::unrestrained(self.node);
         let mut names = set.scan(&mut scan).await?;
         while !scan.is_done() {
             self.progress.copied += count_locks(&names);

@@ -23,8 +23,8 @@ use super::veto::{VETO_KEY, VETO_OFF, VETO_UPSTREAM, is_upstream_a_primary};
 use super::{Edit, RefillError, RefillProgress, RefillScope, RefillStatus, Refilled, Refiller, calls, write_calls};
 use crate::clock::Clock;
 use crate::limits::{
-    PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_POLL, REFILL_REPLY_BYTES, REFILL_UPSTREAM_CACHE,
-    REFILL_VETO_MS,
+    BACKGROUND_REQUEST_WORK, PRIMARY_REPLY_BYTES, REFILL_CLAIM_MS, REFILL_CONNECTIONS, REFILL_POLL, REFILL_REPLY_BYTES,
+    REFILL_REQUEST_WORK, REFILL_UPSTREAM_CACHE, REFILL_VETO_MS,
 };
 use crate::lock::{Moment, NodeId, NodeSet};
 use crate::net::naming_command;
@@ -70,11 +70,17 @@ pub(crate) struct RefillWire {
     claimant: String,
     /// For each primary, one permit per connection.
     connections: Vec<Semaphore>,
+    /// Has a clone for each caller that waits for the work.
+    hurry: Hurry,
     /// Whether this proxy may currently hold the claim, and so must release it after a failure.
     has_claim: AtomicBool,
     status: Mutex<Option<RefillStatus>>,
     session: Mutex<Session>,
 }
+
+/// While this lives, speed matters more than the latency of lock operations.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Hurry(Arc<()>);
 
 /// What is forgotten when the target no longer needs a refill.
 #[derive(Debug, Default)]
@@ -133,6 +139,7 @@ pub(crate) fn refiller(
         clock,
         claimant: format!("{role}{}", servers[node.index()].entropy.jitter()),
         connections: servers.iter().map(|_| Semaphore::new(REFILL_CONNECTIONS)).collect(),
+        hurry: Hurry::default(),
         has_claim: AtomicBool::new(false),
         status: Mutex::default(),
         session: Mutex::default(),
@@ -143,6 +150,14 @@ pub(crate) fn refiller(
 impl RefillWire {
     pub(crate) fn status(&self) -> Option<RefillStatus> {
         self.status.lock().clone()
+    }
+
+    pub(crate) fn hurry(&self) -> Hurry {
+        self.hurry.clone()
+    }
+
+    pub(super) fn is_hurried(&self) -> bool {
+        Arc::strong_count(&self.hurry.0) > 1
     }
 
     fn session(&self) -> MutexGuard<'_, Session> {
@@ -158,7 +173,7 @@ impl RefillWire {
 
         let _permit = self.connections[node.index()].acquire().await;
         let exchange = async {
-            let Some(mut connection) = self.connection(node).await? else {
+            let Some(mut connection) = Box::pin(self.connection(node)).await? else {
                 // Lock operations wait for all of it.
                 self.session().delays.record_slow();
                 let (query, outcome) = Query::new(commands, count);
@@ -204,7 +219,9 @@ impl RefillWire {
         let asked = self.clock.now();
         let silence = self.servers[node.index()].silence_timeout;
         let mut answers = answers_until_silence(wire, count + usize::from(may_evict) + 5, silence).await?;
-        self.session().delays.record(node, self.clock.now().since(asked));
+        let allowance = if self.is_hurried() { REFILL_REQUEST_WORK } else { BACKGROUND_REQUEST_WORK };
+        self.session().delays.record(node, self.clock.now().since(asked), allowance);
+
         let [_, info @ .., clock, incarnations, _, marker] = &answers.split_off(count)[..] else {
             return Err(unexpected());
         };
