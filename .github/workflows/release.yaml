@@ -17,7 +17,7 @@ jobs:
         # Native runners, because the binary writes its own manual pages, and is tested where it is built.
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 45
+    timeout-minutes: 90
     container:
       image: rust:1.100.1-bookworm
       # The tests create namespaces and mount /proc.
@@ -52,7 +52,7 @@ jobs:
       - name: Build the image, and save it for `docker load`
         shell: bash
         run: |
-          docker build --tag redlock-proxy .
+          docker build --build-arg OPTIMIZE=1 --tag redlock-proxy .
           version=$(docker run --rm redlock-proxy --version | cut -d ' ' -f 2)
           docker tag redlock-proxy "redlock-proxy:$version"
           docker save "redlock-proxy:$version" | gzip >"redlock-proxy-$version-image-$(uname -m).tar.gz"

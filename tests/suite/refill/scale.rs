@@ -50,23 +50,26 @@ async fn distant_locks_take_few_round_trips() {
 #[tokio::test]
 async fn a_check_may_take_long_but_not_on_a_frozen_proxy() {
     let fleet = Fleet::start(Kind::any(), 3).await;
-    let proxy = start(options(fleet.addresses())).await;
+    let slow = Relay::start(fleet[0].address());
+    let primaries = vec![slow.address(), fleet[1].address(), fleet[2].address()];
+    let proxy = start(options(primaries).set("silence_timeout_ms", 600_000)).await;
+    searched(&fleet, 1).await;
     let relay = Relay::start(proxy.address());
     let arguments = ["primaries", "--via", &relay.address()];
 
-    relay.hold_from("CHECK");
+    slow.hold_from("SCAN");
     let delay = async {
-        relay.holding().await;
+        slow.holding().await;
         let connections = relay.accepted();
         eventually(async || relay.accepted() >= connections + 4, "several tests for liveness").await;
-        relay.heal();
+        slow.heal();
     };
     let (output, ()) = tokio::join!(run_program(PROXY, &arguments, &[]), delay);
     assert!(output.status.success(), "{output:?}");
 
-    relay.hold_from("CHECK");
+    slow.hold_from("SCAN");
     let freeze = async {
-        relay.holding().await;
+        slow.holding().await;
         proxy.pause();
     };
     let (output, ()) = tokio::join!(run_program(PROXY, &arguments, &[]), freeze);
