@@ -110,6 +110,7 @@ impl Copying<'_> {
 
         let mut scan = Scan::new(self.order.source);
         let mut keys = Vec::new();
+        let mut has_copied_counters = false;
         while !scan.is_done() {
             // A refill that has become possible copies all this too.
             let is_same = |it: &PartialCopy| it.source == self.order.source && it.marker == self.order.marker;
@@ -120,6 +121,7 @@ impl Copying<'_> {
 
             let mut names = set.scan(&mut scan).await?;
             names.retain(|name| is_record(name) || is_guard(name) || needs_counters && name.starts_with(FENCE_PREFIX));
+            has_copied_counters |= names.iter().any(|name| name.starts_with(FENCE_PREFIX));
             keys.extend(self.needed_keys(names).await?);
             // Each batch for a target that votes takes two pauses.
             if !self.target_votes() || keys.len() >= PARTIAL_COPY_BATCH || scan.is_done() {
@@ -127,7 +129,7 @@ impl Copying<'_> {
             }
         }
 
-        let Some((name, value)) = receipt.filter(|_| needs_counters) else { return Ok(()) };
+        let Some((name, value)) = receipt.filter(|_| has_copied_counters) else { return Ok(()) };
         let life_ms = u64::try_from(self.order.quarantine.as_millis()).unwrap_or(RECORD_MS);
         set.write(&self.order.marker, RefillScope::Proven, &[(name, Edit::Put(value, life_ms))]).await.map(drop)
     }
