@@ -35,7 +35,6 @@ use crate::lock::{
     AcquireVerdict, AdoptedRecord, DeleteReason, KeyState, Moment, NodeSet, Owner, ReleaseTally, Sighting, Token, Ttl,
     WatchCounter, WatchTally,
 };
-use crate::primary::operation::WatchScope;
 use crate::primary::{SingleRound, Voters, operation};
 use crate::protocol::CommandError;
 
@@ -107,7 +106,7 @@ impl AdoptedLocks {
         let start = || {
             let attempt = self.coordinator.start_attempt(acquire, AttemptOptions { is_first, wants_ttl: !is_first });
             retry = (!is_first).then(|| Arc::clone(&attempt.key.round));
-            counter_read = Some(self.submit_counter_read(acquire.resource(), WatchScope::WatchedOnly));
+            counter_read = Some(self.submit_counter_read(acquire.resource()));
             attempt
         };
 
@@ -419,8 +418,9 @@ fn may_hold(attempt: &Attempt) -> NodeSet {
     attempt.key.round.close().without(never_set)
 }
 
-/// Returns whether no client watches the key. `read` fetched the counter that records each WATCH of the key, directly
-/// after the attempt's `SET`. Returns false unless a quorum of primaries both granted the attempt and replied to that read.
+/// Returns whether no client that watches the key needs to be told of this acquisition. `read` fetched the counters
+/// that record each WATCH of the key, directly after the attempt's `SET`. Returns false unless a quorum of primaries
+/// both granted the attempt and replied to that read.
 async fn is_unwatched(attempt: &Attempt, read: &SingleRound<WatchTally>) -> bool {
     let round = &attempt.key.round;
     let (answered, unnotified) = read.answer(|counters| (counters.answered(), counters.unnotified(read.quorum))).await;

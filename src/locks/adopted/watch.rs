@@ -17,7 +17,6 @@ use crate::lock::{
     AdoptedRecord, FenceNumber, KeyState, Moment, NodeId, NodeSet, Quorum, RaiseVote, Resource, Token, WatchCounter,
     WatchTally, WatchVote,
 };
-use crate::primary::operation::WatchScope;
 use crate::primary::{Count, SingleRound, operation};
 
 /// Whether a lock was still held when the clients that WATCH its key were to be notified of its acquisition.
@@ -110,8 +109,8 @@ impl AdoptedLocks {
         }
     }
 
-    pub(super) fn submit_counter_read(&self, resource: &Resource, scope: WatchScope) -> Arc<SingleRound<WatchTally>> {
-        let read = |ticket| operation::ReadWatch { resource: resource.clone(), scope, ticket };
+    pub(super) fn submit_counter_read(&self, resource: &Resource) -> Arc<SingleRound<WatchTally>> {
+        let read = |ticket| operation::ReadWatch { resource: resource.clone(), ticket };
         self.coordinator.submit_to_all(|_| WatchTally::default(), self.coordinator.late_timeout(), read)
     }
 
@@ -119,7 +118,7 @@ impl AdoptedLocks {
     pub(super) async fn read_counters(&self, resource: &Resource) -> Result<WatchTally, NoQuorum> {
         let mut membership_backoff = MembershipBackoff::default();
         loop {
-            let read = self.submit_counter_read(resource, WatchScope::Both);
+            let read = self.submit_counter_read(resource);
             let counters = read.answer(|counters| counters.clone()).await;
             if counters.answered().len() >= read.quorum.needed() {
                 return Ok(counters);

@@ -38,7 +38,7 @@ pub use self::keep_counter::KeepCounter;
 pub use self::negotiate::{Negotiate, PaxosStateVote};
 pub use self::query::Query;
 pub use self::raise::{CounterRaise, Raise};
-pub use self::read_watch::{ReadWatch, WatchScope};
+pub use self::read_watch::ReadWatch;
 pub(crate) use self::reclaim::count_key;
 pub use self::reclaim::{Reclaim, ReclaimStep};
 pub(crate) use self::release::PendingRelease;

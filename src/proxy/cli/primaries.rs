@@ -42,8 +42,8 @@ const REMIND_AFTER: Duration = Duration::from_secs(30);
 /// Timeout for one `RPRIMARIES APPLY` or `RPRIMARIES BEGIN` request, for which the proxy makes several round trips to
 /// the primaries.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-/// A check reads all keys, and may have to wait for another that does. This suffices for tens of millions.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
+/// A check reads all keys, and may have to wait for another that does. This suffices for millions, and grows during `--wait`.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(2);
 /// A busy proxy may miss one.
 const LIVENESS_TRIES: u32 = 3;
@@ -91,7 +91,7 @@ async fn watch(args: &PrimariesArgs, accepted: &[String], proxies: &mut Proxies)
     loop {
         let proxy = proxies.choose().await;
         let asked = Instant::now();
-        let found = fetch_set(proxy).await;
+        let found = fetch_set(proxy, CHECK_TIMEOUT.max(began.elapsed())).await;
         let is_healthy_now = found.as_ref().is_ok_and(|set| set.obstacle(accepted).is_none());
         let has_stayed_healthy = restart_wait.handle_check(is_healthy_now, began.elapsed());
         let is_healthy = if args.wait.is_some() { has_stayed_healthy } else { is_healthy_now };
@@ -254,10 +254,10 @@ impl fmt::Display for Set {
 }
 
 /// Fetches the state of the primaries, and the proxy's judgement of a restart.
-async fn fetch_set(endpoint: &Endpoint) -> io::Result<Set> {
+async fn fetch_set(endpoint: &Endpoint, time_limit: Duration) -> io::Result<Set> {
     let mut proxy = Proxy::connect(endpoint).await?;
     let checked = tokio::select! {
-        checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], CHECK_TIMEOUT) => checked?,
+        checked = proxy.ask(&[b"RPRIMARIES", b"CHECK"], time_limit) => checked?,
         error = until_silent(endpoint) => return Err(error),
     };
     let Answer::Array(checked) = checked else { return Err(not_a_proxy()) };

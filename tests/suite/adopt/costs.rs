@@ -56,7 +56,8 @@ async fn concurrent_pairs_share_their_scripts_and_the_deletes_of_their_tombstone
     let count = |parts: &[&str]| lines.iter().filter(|line| parts.iter().all(|part| line.contains(part))).count();
 
     assert_eq!(count(&[r#""GET""#, ":watched:lock:"]), LOCKS);
-    assert_eq!(count(&[r#""GET""#, ":changed:lock:"]), 0);
+    // Without this read, a watcher that was notified long ago would cost every take two more round trips.
+    assert_eq!(count(&[r#""GET""#, ":changed:lock:"]), LOCKS);
     assert_eq!(count(&[r#""pexpire" "lock:"#]), 0);
     // Only the scripts of a release carry a record that has promised the first ballot.
     assert!(count(&[r#""EVAL"#, "BA110000000000000000000001"]) < LOCKS);

@@ -1,4 +1,4 @@
-//! *Read watch*: `GET` of the [counters](WatchCounter) of an adopted key. Read-only, so cancellation needs no cleanup.
+//! *Read watch*: `GET` of both [counters](WatchCounter) of an adopted key. Read-only, so cancellation needs no cleanup.
 //!
 //! Its resource is the lock itself, so it runs after the `SET` of a take that was submitted before it.
 
@@ -8,29 +8,11 @@ use crate::primary::link::control::Dialect;
 use crate::primary::{NoVoteReason, Ticket, Vote};
 use crate::protocol::write_bulk;
 
-/// The operation that reads the counters that implement `WATCH` for the key of an adopted lock.
+/// The operation that reads the two counters that implement `WATCH` for the key of an adopted lock.
 #[derive(Debug)]
 pub struct ReadWatch {
     pub resource: Resource,
-    pub scope: WatchScope,
     pub ticket: Ticket<WatchVote>,
-}
-
-/// Which counters are read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WatchScope {
-    Both,
-    /// The vote lacks `changed`, so it shows every watcher as not yet notified.
-    WatchedOnly,
-}
-
-impl WatchScope {
-    fn counters(self) -> &'static [WatchCounter] {
-        match self {
-            Self::Both => &[WatchCounter::Watched, WatchCounter::Changed],
-            Self::WatchedOnly => &[WatchCounter::Watched],
-        }
-    }
 }
 
 impl Vote for WatchVote {
@@ -44,19 +26,19 @@ impl Exchange for ReadWatch {
     }
 
     fn encode(&self, out: &mut Encoder<'_>) {
-        for counter in self.scope.counters() {
+        for counter in [WatchCounter::Watched, WatchCounter::Changed] {
             out.literal(b"*2\r\n$3\r\nGET\r\n");
             write_bulk([out.prefix, FENCE_PREFIX, counter.prefix(), self.resource.as_bytes()], out.output);
         }
     }
 
     fn reply_count(&self, _dialect: Dialect) -> usize {
-        self.scope.counters().len()
+        2
     }
 
     fn complete(&mut self, mut replies: Replies<'_>) -> Completion {
         let watched = raise::read(&replies.next());
-        let changed = if self.scope == WatchScope::Both { raise::read(&replies.next()) } else { Ok(None) };
+        let changed = raise::read(&replies.next());
         let vote = watched.and_then(|watched| Ok(WatchVote::Counters { watched, changed: changed? }));
         replies.cast(&mut self.ticket, vote);
         Completion::Done

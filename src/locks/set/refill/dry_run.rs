@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt, stream};
+use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use super::{
@@ -125,6 +126,8 @@ impl Refiller {
         for (node, records) in voters.iter().zip(&records) {
             for (index, record) in records {
                 census.enter(*node, &names[*index], record);
+                // One key may have any number of readers.
+                consume_budget().await;
             }
         }
 

@@ -13,9 +13,7 @@ use super::*;
 use crate::lock::{FenceNumber, Moment, NodeId, Token, Ttl};
 use crate::primary::link::control::{AcquireForm, DeleteForm, ReadForm};
 use crate::primary::link::pipeline::Event;
-use crate::primary::operation::{
-    Acquire, CounterRaise, Extend, Inspect, InspectPermits, ReadWatch, Release, WatchScope,
-};
+use crate::primary::operation::{Acquire, CounterRaise, Extend, Inspect, InspectPermits, ReadWatch, Release};
 use crate::primary::{Ballot, NoVoteReason, Ticket, Vote};
 
 const DIALECT: Dialect = Dialect {
@@ -105,7 +103,7 @@ impl Connection {
             }
             Ask::LookAtPermits => InspectPermits::new(resource, 0..2, self.ticket()).into(),
             Ask::Look => Inspect { resource, ticket: self.ticket() }.into(),
-            Ask::ReadWatch => ReadWatch { resource, scope: WatchScope::Both, ticket: self.ticket() }.into(),
+            Ask::ReadWatch => ReadWatch { resource, ticket: self.ticket() }.into(),
             Ask::Extend => Extend { resource, token, ttl, ticket: self.ticket() }.into(),
         }
     }
