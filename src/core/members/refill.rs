@@ -65,6 +65,18 @@ impl Membership {
         }
     }
 
+    /// Like [`refill_order`](Self::refill_order), for a copy that is under way. That may outlast the quarantine, since the
+    /// member would otherwise wait for partial copies of the same locks.
+    pub fn continued_refill_order(&self, node: NodeId, now: Moment) -> Option<RefillOrder> {
+        let peer = &self.peers[node.index()];
+        let may_continue = matches!(peer.standing, Standing::Quarantined(_))
+            && !peer.is_exposed()
+            && !peer.standing.is_waived()
+            && self.awaits_partial_copy(peer, now);
+
+        if may_continue { self.order(node, RefillKind::Copy, now) } else { self.refill_order(node, now) }
+    }
+
     /// Carries out a [`RefillKind::Prepare`], if that still applies. The new epoch and incarnation void whatever is in
     /// flight. Every reclaim that the member has voted for is also on one of the sources.
     pub fn prepare_refill(&mut self, node: NodeId, order: &RefillOrder, now: Moment) {

@@ -17,7 +17,8 @@
 //!
 //! Every write first compares the primary's marker. So any number of proxies may refill concurrently, pause at any
 //! point and resume an hour later; the claim stored on the primary only avoids duplicate work. If a refill cannot
-//! complete, the quarantine still ends after its full length, and the target gets `partial` copies.
+//! complete, the quarantine still ends after its full length, and the target gets `partial` copies. One that is still
+//! copying then goes on.
 //!
 //! This module does no I/O: `servers` sends the requests.
 //!
@@ -558,6 +559,11 @@ impl Attempt<'_> {
             self.blocks_keys = clock.now() > attempts_end;
             let names: Vec<Bytes> = disputes.keys().cloned().collect();
             disputes = self.copy(&names, &disputes).await?;
+            // The rest may never be resolved, and a partial copy does without it.
+            if self.blocks_keys && !disputes.is_empty() && self.refiller.set.order().is_none() {
+                return Err(RefillError::Changed);
+            }
+
             self.progress.disputed = if backoff.peek() == REFILL_RETRY_MAX { disputes.len() as u64 } else { 0 };
             self.progress.copied = self.progress.locks.saturating_sub(count_locks(disputes.keys()));
             self.report().await?;
@@ -767,7 +773,7 @@ impl Attempt<'_> {
     /// Fails if this attempt is no longer valid: more sources are now required, or the marker of the target or a source
     /// has changed since it began. Epochs never repeat, so a marker cannot have changed and changed back.
     fn check_order(&self) -> Refilled<()> {
-        let now = self.refiller.set.order().ok_or(RefillError::Changed)?;
+        let now = self.refiller.set.continued_order().ok_or(RefillError::Changed)?;
         let RefillOrder { marker, sources, .. } = &self.order;
         let stays = |(source, marker): &(NodeId, Marker)| {
             // An intact source may have become sound.
@@ -800,7 +806,7 @@ impl Attempt<'_> {
         let work = pace.saturating_mul(times(progress.locks.saturating_sub(progress.copied)));
         let by_time = self.order.since.after(self.order.quarantine).since(now);
         let by_refill = work.saturating_add(self.begins.since(now) + REFILL_SWEEP_DELAY);
-        progress.left = if progress.disputed > 0 { by_time } else { by_refill.min(by_time) };
+        progress.left = if progress.disputed > 0 { by_time } else { by_refill };
         set.claim(&self.order.marker, progress).await?;
         set.show(Some(RefillStatus::Running(progress)));
         Ok(())

@@ -246,7 +246,12 @@ impl Actor {
             sleep(RETRY_DELAY).await;
         };
 
-        with(|world| world.check_reply(call, renewed.as_ref().err()));
+        let error = renewed.as_ref().err();
+        with(
+            |world| {
+                if may_repeat { world.check_plain_renewal(grant, call, error) } else { world.check_reply(call, error) }
+            },
+        );
         with(|world| match (renewed, released) {
             (Ok(Renewed::For(_)), Some(_)) => world.revived(grant, "is extended"),
             (Ok(Renewed::For(validity)), None) => world.told(grant, process, world.now + validity),

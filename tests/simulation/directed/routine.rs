@@ -1,6 +1,6 @@
 //! Single failures at their worst moments. The oracles of the routine worlds accept no error and no late reply.
 
-use super::{HOLDER, ONCE, expect, rival, without};
+use super::{HOLDER, ONCE, expect, play, rival, without};
 use crate::clients::{Client, Code, Ending, Kind, Renewal};
 use crate::hosts::{A, ABC, B, C, P0, P1, P2, PROXIES};
 use crate::oracles::Oracle;
@@ -39,6 +39,21 @@ fn a_bare_majority_is_renewed_and_released_without_a_granter() {
             expect(&schedule, |world| world.ledger.grants[0].released.is_some() && world.held() == 2);
         }
     }
+}
+
+#[test]
+fn only_a_plain_renewal_at_another_proxy_waits_for_an_absent_granter() {
+    let excused = |renewal, is_balanced| {
+        let run = |seed| {
+            let holder = Client { seed, ttl: 30_000, renewal, hold: (25_000, 25_000), is_balanced, ..ONCE };
+            let world = play(&routine(27_000, without(C, 0, holder)).and([(100, Isolate(B, EVER))]));
+            world.excused(Oracle::Service)
+        };
+        (0..4).map(run).sum::<u64>()
+    };
+
+    assert!(excused(Renewal::Plain, true) > 0);
+    assert_eq!([excused(Renewal::Plain, false), excused(Renewal::Within, true)], [0, 0]);
 }
 
 #[test]

@@ -7,6 +7,8 @@ pub(crate) enum Excuse {
     OwnProxyFailed,
     /// The guarantees: a request whose client or proxy fails before the reply may block its lock until its ttl ends.
     Orphan,
+    /// The guarantees: while a member is away, a renewal without `WITHIN` needs a quorum's records, or a proxy that knows the validity.
+    UnknownValidity,
     /// Limit 1.19: the lock would have two holders on one Redis too.
     AsOnOneRedis,
     /// Relaying: while an upstream without a password is down, a lock without a guard is open to a restricted user, as to anyone.

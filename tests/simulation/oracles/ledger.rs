@@ -109,6 +109,8 @@ pub(crate) struct Grant {
     pub(crate) started: Ms,
     /// The end of the longest validity that its holder was told. 0 if it was never delivered.
     pub(crate) until: Ms,
+    /// The processes that have told its holder a validity.
+    pub(super) told_by: BTreeSet<usize>,
     /// The members whose records covered that validity when it was told.
     pub(super) protectors: Hosts,
     /// When its holder gave it up, by a release or a take-over.
@@ -287,6 +289,7 @@ impl World {
             fence: None,
             started: self.ledger.requests[request].asked,
             until: 0,
+            told_by: BTreeSet::new(),
             protectors: NONE,
             ended: None,
             is_release_heard: false,
@@ -303,6 +306,7 @@ impl World {
 
     /// The holder is told by `process` that it may rely on its lock until then.
     pub(crate) fn told(&mut self, id: usize, process: usize, until: Ms) {
+        self.ledger.grants[id].told_by.insert(process);
         let grant = self.ledger.grants[id].clone();
         if until <= grant.until.max(self.now) || grant.ended.is_some() {
             return;

@@ -37,6 +37,23 @@ impl World {
     }
 
     pub(crate) fn check_reply(&mut self, call: Call, error: Option<&String>) {
+        self.check_reply_unless(None, call, error);
+    }
+
+    /// The same for a renewal of the grant `id` that does not state its validity.
+    pub(crate) fn check_plain_renewal(&mut self, id: usize, call: Call, error: Option<&String>) {
+        let proxy = &self.processes[call.process];
+        let listed = self.truth.sets[proxy.settings.set].listed;
+        let is_member_away = listed & !proxy.sight.answering != NONE;
+        let sees_too_few = (self.storing(id) & proxy.sight.answering).count() < self.quorum(proxy);
+        let knows_validity = self.ledger.grants[id].told_by.contains(&call.process);
+
+        let is_undecided = error.is_some_and(|error| error.starts_with("NOQUORUM"));
+        let is_exception = is_undecided && is_member_away && sees_too_few && !knows_validity;
+        self.check_reply_unless(is_exception.then_some(Excuse::UnknownValidity), call, error);
+    }
+
+    fn check_reply_unless(&mut self, exception: Option<Excuse>, call: Call, error: Option<&String>) {
         if !self.setup.is_routine {
             return;
         }
@@ -53,7 +70,7 @@ impl World {
         self.judge(
             Oracle::Service,
             Some(lock),
-            excuse,
+            excuse.or(exception),
             format!("{name} ends after {} ms: {outcome}", self.now - asked),
         );
     }
@@ -80,7 +97,7 @@ impl World {
             (Oracle::Exclusion | Oracle::Fencing | Oracle::Recovery, _) => None,
             // The first three judge records and opportunities, not replies.
             (Oracle::Repair | Oracle::Cleanup | Oracle::Pauses, _)
-            | (_, Excuse::OwnProxyFailed | Excuse::Orphan)
+            | (_, Excuse::OwnProxyFailed | Excuse::Orphan | Excuse::UnknownValidity)
             | (Oracle::Order, Excuse::TakeOver | Excuse::YoungProxy | Excuse::SparePermits | Excuse::Stalled) => excuse,
             _ if is_undecidable => excuse,
             _ => self.has_orphan(lock?, self.now.saturating_sub(DELAY)).then_some(Excuse::Orphan),

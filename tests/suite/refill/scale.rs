@@ -47,6 +47,29 @@ async fn distant_locks_take_few_round_trips() {
     assert_eq!(fleet.locks().await.len(), 3 * LOCKS);
 }
 
+#[apply(simulated)]
+async fn a_refill_may_outlast_the_quarantine() {
+    const LOCKS: usize = 6_000;
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let distant = |server: &Server| Relay::start_distant(server.address(), 0, Duration::from_millis(200));
+    let relays: Vec<Relay> = fleet.iter().map(distant).collect();
+    let proxy = start(options(relays.iter().map(Relay::address).collect()).set("max_ttl_ms", 5_000)).await;
+    searched(&fleet, 1).await;
+    call_all(&proxy, (0..LOCKS).map(|number| encode_command(&["RLOCK", &format!("job:{number}"), HOUR]))).await;
+    settled(&proxy).await;
+
+    fleet[0].restart().await;
+    let is_overdue = async || {
+        let target = proxy.command(&["RPRIMARIES"]).await.items()[0].clone();
+        target.field("quarantine_ms").integer() == 0 && format!("{:?}", target.field("refill")).contains("copied")
+    };
+    eventually(is_overdue, "the quarantine to end during the refill").await;
+    refilled(&proxy).await;
+
+    assert_eq!(proxy.counter("refills").await, 1);
+    assert_eq!(fleet.locks().await.len(), 3 * LOCKS);
+}
+
 #[tokio::test]
 async fn a_check_may_take_long_but_not_on_a_frozen_proxy() {
     let fleet = Fleet::start(Kind::any(), 3).await;

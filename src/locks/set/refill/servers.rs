@@ -386,6 +386,10 @@ impl RefillWire {
         self.members.read(|known| known.refill_order(self.node, self.clock.now()))
     }
 
+    pub(super) fn continued_order(&self) -> Option<RefillOrder> {
+        self.members.read(|known| known.continued_refill_order(self.node, self.clock.now()))
+    }
+
     /// `wait` is the wait before a refill, which a shorter quarantine rules out.
     pub(super) fn partial_copies(&self, wait: Duration) -> Vec<PartialCopy> {
         // After a failed request, the refill itself is retried.
