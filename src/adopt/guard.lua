@@ -9,6 +9,7 @@
 --         key was FREE or a SHADOW
 
 local PREFIX = 'redlock-proxy:shadow'
+local ENDED_GRANTS = 8
 local key, kind, added, ttl, purpose = KEYS[1], ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[6]
 
 local position = 7
@@ -46,6 +47,14 @@ local key_left = is_shadow and redis.call('pttl', key) or 0
 if now + key_left > stored_end + 1000 then ends.prolonged = now + key_left end
 if ARGV[5] ~= '' then ends.prolonged = nil end
 
+-- A command may add its grant's entry after a release over another connection. Its own entry keeps the key until then.
+local ended = {}
+if ARGV[5] ~= '' then ended[1] = '-' .. ARGV[5] end
+for grant in entries:gmatch(' (%-%w+)') do
+  if grant == '-' .. added then added = '' end
+  if #ended < ENDED_GRANTS then ended[#ended + 1] = grant end
+end
+
 ends[ARGV[4]], ends[ARGV[5]] = nil, nil
 if added ~= '' then ends[added] = math.max(ends[added] or 0, now + ttl) end
 
@@ -60,6 +69,7 @@ if last_end == now then
   redis.call('del', key)
   return unchanged
 end
+for _, grant in ipairs(ended) do kept[#kept + 1] = grant end
 
 -- A full server accepts this command, and Redis then accepts the script's other writes too.
 local value, left = table.concat(kept, ' '), string.format('%d', last_end - now)

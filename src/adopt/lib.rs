@@ -412,6 +412,15 @@ impl LockCode {
         self.protects_holder |= next.protects_holder;
     }
 
+    /// Whether it has a script or a `PUBLISH`, which on a server can reach more than its lock.
+    pub fn can_reach_others(&self) -> bool {
+        self.instructions.iter().any(|instruction| match instruction {
+            Instruction::Command(words) => words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"publish")),
+            Instruction::Script(..) => true,
+            Instruction::UnknownScript => false,
+        })
+    }
+
     /// Returns the words that may be a holder's value.
     pub fn arguments(&self) -> impl Iterator<Item = &[u8]> {
         let words = self.instructions.iter().flat_map(|instruction| match instruction {

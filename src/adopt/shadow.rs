@@ -5,7 +5,8 @@
 //! One script, the *guard*, looks for a lock that lives on the upstream and updates the entries.
 //!
 //! Commands whose result is unknown share the entry `unknown`. The entry `prolonged` preserves an expiry that was extended
-//! without its entries, as on a full Dragonfly.
+//! without its entries, as on a full Dragonfly. The value also names the last grants that have ended, so that a late
+//! command does not add their entries again.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -40,7 +40,7 @@ use self::access::Refusal;
 use self::history::{History, Observation};
 use self::metrics::Metrics;
 use crate::limits::{ACCEPT_BACKOFF, ADMIN_CONNECTION_TIME, ADMIN_CONNECTIONS, ADMIN_HEADER_TIME, HISTORY_INTERVAL};
-use crate::session::{Service, admits_anonymous_viewer};
+use crate::session::{Service, admits_anonymous_viewer, refusal_of_everyone};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -214,6 +214,9 @@ impl Admin {
         if self.started.get().is_none() {
             return Some("the proxy is starting".to_owned());
         }
+        if let Some(refusal) = refusal_of_everyone(&self.service) {
+            return Some(format!("every client gets {refusal}"));
+        }
 
         let view = self.service.server_view(now);
         let snapshot = (view.primaries)();
@@ -228,7 +231,9 @@ impl Admin {
         let view = self.service.server_view(now);
         let snapshot = (view.primaries)();
         let may_have_holders = even_if_new && snapshot.wait.is_some() && !self.service.drain.has_begun();
-        let admits_clients = self.started.get().is_some() && view.waits_for_upstream(&snapshot).is_none();
+        let admits_clients = self.started.get().is_some()
+            && refusal_of_everyone(&self.service).is_none()
+            && view.waits_for_upstream(&snapshot).is_none();
         (snapshot.keeps_locks || may_have_holders) && admits_clients
     }
 }

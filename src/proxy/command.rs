@@ -100,6 +100,16 @@ impl LockCommand {
         matches!(self, Self::Rlocks(_) | Self::Rbreak(_) | Self::ApplyPrimaries(_) | Self::Adoption)
     }
 
+    /// Returns whether it ends other clients' locks, or changes the set.
+    pub fn is_intervention(&self) -> bool {
+        matches!(self, Self::Rbreak(_) | Self::ApplyPrimaries(_))
+    }
+
+    /// Returns whether it concerns only the grant whose token it presents.
+    pub fn has_token(&self) -> bool {
+        matches!(self, Self::Runlock(_) | Self::Rextend(_) | Self::Rmunlock(_) | Self::Rmextend(_))
+    }
+
     /// Returns whether the client's user needs rights to the locks that it names. The guard checks those to a lock with a shadow.
     pub fn needs_key_rights(&self) -> bool {
         match self {

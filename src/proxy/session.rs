@@ -49,7 +49,7 @@ use self::closing::{Activity, Expiry, Idle};
 use self::lock_commands::{Blocking, CompletedCommand, InFlight, KeyQueues, LockReply, QueuedCommand, shutting_down};
 pub(crate) use self::operators::listing::{Overview, overview};
 use self::protection::Origin;
-pub(crate) use self::protection::admits_anonymous_viewer;
+pub(crate) use self::protection::{admits_anonymous_viewer, refusal_of_everyone};
 use self::refresh::Refresh;
 use self::reply_queue::{ReplyId, ReplyQueue, Settled};
 pub(crate) use self::service::Backends;

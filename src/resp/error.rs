@@ -170,6 +170,11 @@ pub enum CommandError {
     /// A transaction on an adopted key is not supported. Contains the key, and a sentence for the client that says why.
     #[error("REFUSED the proxy's setting `adopt` makes '{0}' a lock over its primaries: {1}")]
     AdoptedTransaction(String, &'static str),
+    /// A client that caches its replies reads this adopted lock, which has no shadow.
+    #[error(
+        "REFUSED the proxy's setting `adopt` makes '{0}' a lock, for which no cache is invalidated: use a client without CLIENT TRACKING for locks"
+    )]
+    AdoptedTracking(String),
     /// A command or script on a lock needs the wall-clock time, as `EXPIREAT` and `TIME` do, but no primary has
     /// reported it yet.
     #[error("TRYAGAIN NOQUORUM no primary has told the time yet")]
@@ -372,6 +377,7 @@ impl CommandError {
             Self::AdoptedOverwrite(_) => "delete the key and take it with NX, or leave it out of `adopt`",
             Self::AdoptedHolder(_) => "delete the key and take it with NX, or set `adopt_overwrite: true`",
             Self::AdoptedTransaction(..) => "give the lock a transaction of its own, or leave the key out of `adopt`",
+            Self::AdoptedTracking(_) => "use a client without a cache for locks, or leave the key out of `adopt`",
             Self::AdoptedTtl { .. } => "ask for a shorter lock, or leave the key out of `adopt`",
             Self::AdoptedValue => "store less in the lock, or leave the key out of `adopt`",
             Self::AdoptedKeysUnseen(_) => "raise `limits.request_bytes`, or split the request",

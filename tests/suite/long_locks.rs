@@ -183,6 +183,26 @@ async fn a_set_of_the_previous_release_is_young_until_its_wait_is_ended() {
 }
 
 #[apply(simulated)]
+async fn no_restart_is_allowed_that_would_spread_a_members_youth() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let proxy = start(options(&fleet.addresses()).set("max_ttl_ms", 5_000)).await;
+    let obstacles = async || format!("{:?}", proxy.command(&["RPRIMARIES", "CHECK"]).await.items());
+    assert_eq!(obstacles().await, "[]");
+
+    let vector = fleet[2].get("redlock-proxy:incarnations").await.expect("it is stored");
+    let without_age = vector.split_once(" +waited since ").expect("it has an age").0;
+    fleet[2].command(&["SET", "redlock-proxy:incarnations", without_age]).await;
+    eventually(async || obstacles().await.contains("younger"), "the obstacle").await;
+    eventually(async || obstacles().await == "[]", "the member to mature").await;
+
+    fleet[0].restart().await;
+    eventually(async || proxy.counter("refills").await == 1, "the refill").await;
+    voters(&proxy, 3).await;
+    fleet[1].kill();
+    granted(&proxy.command(&["RLOCK", "job", DAY, "WAIT", "5000"]).await);
+}
+
+#[apply(simulated)]
 async fn a_stored_age_counts_only_under_its_epoch() {
     let fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet.addresses()).set("refill", "off")).await;

@@ -2,7 +2,8 @@
 //!
 //! 1. The guard looks for the lock on the upstream. If it is there, the code runs there too. Nothing runs without its answer.
 //! 2. Otherwise the code runs on the primaries. It may take or prolong the lock only if the guard has added an entry to the shadow.
-//! 3. A lock begins on the upstream only after a quorum has shown that the primaries lack it.
+//! 3. A lock begins on the upstream only after a quorum has shown that the primaries lack it, or if the proxy lacks its
+//!    pattern and it has no shadow.
 //!
 //! A try for a lock that has a shadow will probably be refused, so it adds an entry only once the primaries show that it needs one.
 
@@ -18,6 +19,9 @@ pub enum Home {
     /// On the primaries, once its pattern has been announced.
     Announcing,
     Upstream,
+    /// On the upstream, and the pattern may be another application's. Only a shadow then shows that a lock on the primaries is
+    /// this upstream's.
+    Unadopted,
     /// On the upstream, but a proxy without shadows would not see it there.
     Nowhere,
 }
@@ -119,6 +123,7 @@ impl Placing {
             (Seen::Skipped(OnFree::Run), _) => Step::Exclude,
 
             (Seen::Guard(Found::Lock), _) => Step::Upstream(OnFree::Skip),
+            (Seen::Guard(Found::Free), Home::Unadopted) => Step::Upstream(OnFree::Run),
             (Seen::Guard(_), _) if self.is_other_database => Step::ReadRecord,
             (Seen::Guard(Found::Entered), Home::Primaries) => Step::Primaries(Reach::Begin),
             (Seen::Guard(Found::Entered), _) => Step::Primaries(Reach::Prolong),
@@ -127,7 +132,9 @@ impl Placing {
             (Seen::Record { exists: true }, _) | (Seen::Record { .. } | Seen::Needs(Reach::Begin), Home::Nowhere) => {
                 Step::Refuse
             }
-            (Seen::Record { .. }, _) | (Seen::Needs(Reach::Begin), Home::Upstream) => Step::Upstream(OnFree::Run),
+            (Seen::Record { .. }, _) | (Seen::Needs(Reach::Begin), Home::Upstream | Home::Unadopted) => {
+                Step::Upstream(OnFree::Run)
+            }
             (Seen::Needs(Reach::Begin), Home::Announcing) => Step::AwaitAnnouncement,
             (Seen::Needs(_), _) => {
                 self.needs_entry = true;

@@ -136,6 +136,17 @@ impl Membership {
         incomplete.filter(|_| has_shrunk).filter_map(left).max()
     }
 
+    /// Returns a member that is about to inherit a greater age. A refill from it would pass on its present one.
+    pub fn maturing_member(&self, now: Moment) -> Option<NodeId> {
+        let is_maturing = |node: &NodeId| {
+            let peer = &self.peers[node.index()];
+            let has_failed = self.others(peer).any(|source| peer.has_failed(source));
+            self.is_sound_source(peer, now) && !has_failed && self.can_mature(peer, now)
+        };
+        let members = self.newest().into_iter().flat_map(Members::names).filter_map(|name| self.node_of(name));
+        members.filter(|_| self.rules.refills).find(is_maturing)
+    }
+
     /// Returns what the copies so far add to the member's `own` age.
     pub(super) fn age_after_copies(&self, peer: &KnownPrimary, own: Age, now: Moment) -> Age {
         let Some(newest) = self.newest.as_ref().filter(|_| !own.is_complete || !own.is_old()) else { return own };
@@ -193,20 +204,31 @@ impl Membership {
 
     fn sources_for_sound(&self, peer: &KnownPrimary, now: Moment) -> NodeSet {
         let own = peer.age();
-        let Some(newest) = self.newest.as_ref().filter(|_| !own.is_complete || !own.is_old()) else {
+        if own.is_complete && own.is_old() {
             return NodeSet::EMPTY;
-        };
-        let sources = || self.others(peer).filter(|source| self.is_sound_source(&self.peers[source.index()], now));
-        let age_of = |source: NodeId| self.peers[source.index()].age();
-        let exceeds = |age: Age, other| age.exceeds(other, self.rules.drift, self.quarantine());
+        }
 
-        let inheritable = nth_oldest(sources().map(age_of), self.needed_for_copy(newest, now));
-        let can_mature = inheritable.is_some_and(|age| exceeds(age, own));
+        let can_mature = self.can_mature(peer, now);
         let is_needed = |source: &NodeId| match peer.copied(*source) {
             None => can_mature || !own.is_complete,
-            Some(copied) => can_mature && exceeds(age_of(*source), copied.age.after(now.since(copied.at))),
+            Some(copied) => can_mature && self.is_older(*source, copied.age.after(now.since(copied.at))),
         };
-        sources().filter(is_needed).collect()
+        self.sound_others(peer, now).filter(is_needed).collect()
+    }
+
+    /// Whether enough other members are older that their copies would raise its age.
+    fn can_mature(&self, peer: &KnownPrimary, now: Moment) -> bool {
+        let Some(newest) = &self.newest else { return false };
+        let older = self.sound_others(peer, now).filter(|source| self.is_older(*source, peer.age()));
+        older.count() >= self.needed_for_copy(newest, now).max(1)
+    }
+
+    fn is_older(&self, node: NodeId, age: Age) -> bool {
+        self.peers[node.index()].age().exceeds(age, self.rules.drift, self.quarantine())
+    }
+
+    fn sound_others<'a>(&'a self, peer: &'a KnownPrimary, now: Moment) -> impl Iterator<Item = NodeId> + 'a {
+        self.others(peer).filter(move |source| self.is_sound_source(&self.peers[source.index()], now))
     }
 
     fn others<'a>(&'a self, peer: &'a KnownPrimary) -> impl Iterator<Item = NodeId> + 'a {

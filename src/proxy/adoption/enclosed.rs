@@ -25,6 +25,10 @@ pub(super) async fn run(
     adoption: &Adoption,
     client: &Arc<ClientPresence>,
 ) -> Result<Option<KeyOutcome>, Reply> {
+    if code.can_reach_others() {
+        link.check_scripting(code.name)?;
+    }
+
     let reply = ask(code.enclosed(on_free), link, client).await.ok_or(Reply::Error(LOST_UPSTREAM.into()))?;
     if reply.starts_with(b":") {
         return Ok(None);

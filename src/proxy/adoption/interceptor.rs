@@ -25,6 +25,7 @@ use crate::command::{CommandError, LockCommand};
 use crate::relay::client::mode::ConnectionState;
 use crate::relay::client::{Action, ConnectionView, Intercept, Verdict};
 
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Interceptor {
     adoption: Arc<Adoption>,
     known: Arc<Known>,
@@ -41,6 +42,8 @@ pub(super) struct Interceptor {
     uses_adopted: bool,
     /// Whether the other proxies have been asked for the script of the next request.
     has_asked_for_script: bool,
+    /// Whether the client caches what it reads, until the upstream reports a change.
+    is_caching: bool,
 }
 
 impl Intercept for Interceptor {
@@ -88,6 +91,11 @@ impl Intercept for Interceptor {
         }
         if !view.is_watching() && view.state() != ConnectionState::Transaction && head.word(0) != b"watch" {
             self.relayed_keys.clear();
+        }
+        match (head.word(0), head.word(1)) {
+            (b"client", b"tracking") => self.is_caching = tracks_every_read(request),
+            (b"reset", _) => self.is_caching = false,
+            _ => {}
         }
         self.search = Search::Idle;
         self.has_relayed_only_multi = head.word(0) == b"multi";
@@ -145,6 +153,7 @@ impl Interceptor {
             has_relayed_only_multi: false,
             uses_adopted: false,
             has_asked_for_script: false,
+            is_caching: false,
         }
     }
 
@@ -288,8 +297,12 @@ impl Interceptor {
 
         // Rights are checked here as well as when a command runs, so that a refusal aborts the whole transaction.
         let authorize = |codes: &[LockCode]| view.connection().authorize(|rights| rights.check_adopted(codes));
+        let is_cached = self.is_caching && !name.starts_with("eval");
         let prepare = |mut codes: Vec<LockCode>| {
             for code in &mut codes {
+                if is_cached && !code.has_shadow && code.is_read_only() {
+                    return Err(CommandError::AdoptedTracking(shown(code.resource.as_bytes())));
+                }
                 code.check_database(view.database())?;
                 code.arrived = arrived;
                 code.dequeued = Some(coordinator.clock().now());
@@ -314,6 +327,9 @@ impl Interceptor {
             ("del", [_, key]) if adopt.has_latch(key) => Ok(Action::Reply(Reply::Integer(0))),
             _ if let Some(renewals) = known.adopt.read_renewals(words, limits.key_bytes, scripts) => {
                 let mut renewals = renewals?;
+                if renewals.relayed.is_some() {
+                    view.check_relaying(name)?;
+                }
                 renewals.adopted.iter_mut().for_each(|code| code.arrived = arrived);
                 Ok(run(Adopted::Renewals(renewals)))
             }
@@ -327,6 +343,13 @@ impl Interceptor {
             _ => read().map(run_standalone),
         }
     }
+}
+
+/// Takes a `CLIENT TRACKING`. With `OPTIN` or `BCAST`, a client caches only the keys that it chooses.
+fn tracks_every_read(request: &[u8]) -> bool {
+    let words = words_in(request).unwrap_or_default();
+    let has = |option: &[u8]| words.iter().any(|word| word.eq_ignore_ascii_case(option));
+    has(b"on") && !has(b"optin") && !has(b"bcast")
 }
 
 /// Whether the reply would tell a cluster client where the nodes are.

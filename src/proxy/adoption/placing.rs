@@ -164,6 +164,7 @@ impl<'a> Run<'a> {
         let is_unshadowed = self.known.of(self.key()).any(|pattern| pattern.usage.lock().has_unshadowed_proxy());
 
         match self.stage() {
+            _ if self.code.has_shadow && !self.known.is_own(self.key()) => Home::Unadopted,
             _ if needs_upstream && is_unshadowed => Home::Nowhere,
             _ if needs_upstream => Home::Upstream,
             Stage::Announcing => Home::Announcing,

@@ -15,7 +15,7 @@ use super::locks::{HolderLabel, as_table, fields_of, is_partial, list_locks};
 use super::proxy::{Fields, Proxy, confirm, duration, name, not_a_proxy, printable, with_proxies};
 use super::{Exit, log, print};
 use crate::command::shown_name;
-use crate::limits::{HOLDER_DIGITS, LISTED_LOCKS};
+use crate::limits::{DONE_SUFFIX, HOLDER_DIGITS, LAST_SUFFIX, LISTED_LOCKS};
 
 /// Timeout for inspecting or breaking one lock.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -157,6 +157,9 @@ async fn break_owned(proxies: &mut Proxies, pattern: &[u8], is_confirmed: bool) 
     let mut locks = fields_of(&listed)?;
     let has_more = is_partial(&locks);
     let mut seen = HashSet::new();
+    // A job's records name the host that ran it, but breaking them would repeat the job.
+    let is_record = |key: &[u8]| [DONE_SUFFIX, LAST_SUFFIX].iter().any(|suffix| key.ends_with(suffix.as_bytes()));
+    locks.retain(|lock| !lock.bytes("key").is_some_and(|key| is_record(key)));
     locks.retain(|lock| seen.insert((lock.bytes("key"), lock.bytes("holder"))));
     if locks.is_empty() {
         log(format_args!("no lock has an owner that matches {}; see `redlock-proxy locks`", printable(pattern)));

@@ -73,8 +73,8 @@ impl Rights {
         }
     }
 
-    /// Checks that these rights allow commands or scripts on adopted locks. Each `LockCode` can read and change only
-    /// its own lock, so a script's text need not be examined.
+    /// Checks that these rights allow commands or scripts on adopted locks. On the primaries, a `LockCode` can
+    /// read and change only its own lock. What it does on the upstream needs `relay`.
     pub fn check_adopted<'a>(&self, codes: &'a [LockCode]) -> Result<(), Denied<'a>> {
         codes.iter().try_for_each(|code| self.lock.require("lock", &code.resource))
     }

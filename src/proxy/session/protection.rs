@@ -62,11 +62,15 @@ enum Verdict {
 
 impl Origin {
     pub(super) fn of(peer: &Peer, listener: &Listen) -> Self {
+        Self::at(listener, peer.is_local())
+    }
+
+    fn at(listener: &Listen, is_local: bool) -> Self {
         let has_credential = match &listener.address {
             Address::Unix(path) => is_private(path),
             Address::Tcp { .. } => listener.requires_certificate(),
         };
-        Self { is_local: peer.is_local(), has_credential, is_locks_only: listener.locks_only }
+        Self { is_local, has_credential, is_locks_only: listener.locks_only }
     }
 
     /// Returns the upstream, if it must be probed before this client is served.
@@ -121,6 +125,13 @@ pub(crate) async fn admits_anonymous_viewer(service: &Service) -> bool {
         upstreams.refresh_auth_requirement().await;
     }
     origin.verdict(service) == Verdict::Admit
+}
+
+/// Returns the error that every client gets, if no listener can admit one.
+pub(crate) fn refusal_of_everyone(service: &Service) -> Option<&'static str> {
+    let is_refusing = |listener| Origin::at(listener, true).verdict(service) == Verdict::Refuse(LENDING);
+    let refuses_all = !service.listeners.is_empty() && service.listeners.iter().all(is_refusing);
+    (refuses_all && !service.current_users().are_trusted()).then_some(LENDING)
 }
 
 /// Admits a client, or returns the error, if any, to send before it is disconnected.

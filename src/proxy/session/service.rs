@@ -23,7 +23,7 @@ use crate::certificates::Certificates;
 use crate::clients::{Client, Clients};
 use crate::command::CommandLimits;
 use crate::command::{CommandError, LockCommand};
-use crate::config::{Address, Config, Limits, Tcp, Users};
+use crate::config::{Address, Config, Limits, Listen, Tcp, Users};
 use crate::drain::Drain;
 use crate::interception::Interception;
 use crate::limits::{DRAIN_CLOSING, DRAIN_IDLE_FRACTION, UNUSUAL_TTL_MS};
@@ -56,8 +56,8 @@ pub struct Service {
     pub(crate) upstreams: Option<Arc<Upstreams>>,
     /// The configured upstream, which also protects the locks on a listener that does not relay to it.
     main_upstreams: Option<Arc<Upstreams>>,
-    /// Whether readiness describes a proxy that also has a `locks_only` listener.
-    counts_locks_only: bool,
+    /// The listeners that readiness describes. Only the admin server has them.
+    pub(super) listeners: Arc<[Listen]>,
     pub(super) unblocker: Arc<Unblocker>,
     /// Number of clients that are to be disconnected for shutdown, but are still waiting for replies from the upstream.
     pub(super) unanswered: Arc<AtomicUsize>,
@@ -141,7 +141,7 @@ impl Service {
             tcp: config.tcp,
             main_upstreams: upstreams.clone(),
             upstreams,
-            counts_locks_only: false,
+            listeners: Arc::default(),
             unblocker: Arc::default(),
             unanswered: Arc::default(),
             listing: Arc::new(Semaphore::new(1)),
@@ -181,8 +181,7 @@ impl Service {
     /// Returns a copy of this service for the admin server, which reports the proxy as ready if locks can be taken on
     /// any of its listeners.
     pub fn for_admin(&self, config: &Config) -> Arc<Self> {
-        let counts_locks_only = config.listen.iter().any(|listen| listen.locks_only);
-        Arc::new(Self { counts_locks_only, ..self.clone() })
+        Arc::new(Self { listeners: config.listen.clone().into(), ..self.clone() })
     }
 
     /// Returns the upstream whose protection extends to this service's clients.
@@ -202,7 +201,8 @@ impl Service {
         let checks_passwords = users.proxy_password() == ProxyPassword::Required;
         let logs_clients_in = (users.are_trusted() && upstreams.has_password()) || upstreams.known_login().exists();
         let is_open = upstreams.auth_requirement() == AuthRequirement::NoPassword;
-        let serves_locks_only = self.counts_locks_only && (users.are_trusted() || is_open);
+        let serves_locks_only =
+            self.listeners.iter().any(|listen| listen.locks_only) && (users.are_trusted() || is_open);
         (!checks_passwords && !logs_clients_in && !serves_locks_only).then_some(upstreams)
     }
 

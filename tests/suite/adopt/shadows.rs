@@ -78,6 +78,20 @@ async fn a_shadow_excludes_direct_clients_for_as_long_as_its_lock() {
 }
 
 #[apply(simulated)]
+async fn a_release_that_overtakes_its_grants_entry_leaves_no_shadow() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let relay = Relay::start_distant(fleet[3].address(), 0, std::time::Duration::from_millis(200));
+    let (far, near) = (start(adopting(&fleet).set("upstream", relay.address())).await, start(adopting(&fleet)).await);
+
+    let mut client = far.connect().await;
+    assert_eq!(client.call(&["SET", "lock:a", "me", "NX", "PX", "3600000"]).await, Value::ok());
+    assert_eq!(release(&near, "lock:a", "me").await, Value::Integer(1));
+    // This follows the update of the shadow.
+    client.call(&["GET", "data"]).await;
+    vanishes(&fleet[3], "lock:a").await;
+}
+
+#[apply(simulated)]
 async fn a_lock_on_the_upstream_ends_there() {
     const UNDECLARED: &str =
         "--!df flags=allow-undeclared-keys\nreturn redis.call('set', 'lock:' .. ARGV[1], 'direct', 'NX', 'PX', 50000)";

@@ -36,7 +36,8 @@ async fn the_primaries_password_is_not_lent() {
     }
 
     let admin = admin_address(&proxy).await;
-    get_until(&admin, "/ready", |response| response.status == 200).await;
+    get_until(&admin, "/ready", |response| response.status == 503 && response.body.contains(SETTING)).await;
+    assert_eq!(get(&admin, "/ready?for=holders").await.status, 503);
     assert_eq!(get(&admin, "/locks").await.status, 403);
 }
 
@@ -48,7 +49,9 @@ async fn any_login_or_the_setting_opens_guarded_primaries() {
         options.clone().set(SETTING, true),
         options.set("upstream", upstream.address()).upstream_password(UPSTREAM_PASSWORD),
     ] {
-        assert_locks(&mut start(options).await.connect().await).await;
+        let proxy = start(options.set("admin.listen", "127.0.0.1:0")).await;
+        assert_locks(&mut proxy.connect().await).await;
+        get_until(&admin_address(&proxy).await, "/ready", |response| response.status == 200).await;
     }
 }
 
@@ -60,7 +63,8 @@ async fn only_a_private_socket_of_the_proxy_is_a_credential() {
         let listener = format!("{{address: 'unix:{}', mode: '{mode}'}}", path(mode).display());
         options = options.argument("--listen").argument(listener);
     }
-    let _proxy = Proxy::start(PROXY, options.refuses_anonymous()).await;
+    let proxy = Proxy::start(PROXY, options.set("admin.listen", "127.0.0.1:0").refuses_anonymous()).await;
+    get_until(&admin_address(&proxy).await, "/ready", |response| response.status == 200).await;
 
     for (mode, expected) in [("0660", "+PONG"), ("0666", "-DENIED")] {
         let mut socket = UnixStream::connect(path(mode)).await.expect("it listens");

@@ -161,6 +161,53 @@ async fn operators_commands_need_admin_on_the_upstream() {
 }
 
 #[tokio::test]
+async fn an_operator_changes_only_what_it_may_write() {
+    let upstream = guarded().await;
+    set_user(&upstream, "monitor", "+ping +info +slowlog +lastsave").await;
+    set_user(&upstream, "shop", "~shop:* +set +@admin").await;
+    set_user(&upstream, "oncall", "~* +set +@admin").await;
+    let proxy = in_front_of(&upstream, false).await;
+
+    for (user, may_break_own, may_do_all) in [("monitor", false, false), ("shop", true, false), ("oncall", true, true)]
+    {
+        let mut client = log_in(&proxy, &format!("AUTH {user} {user}")).await;
+        for (command, is_allowed) in [
+            ("RLOCKS COUNT 1", true),
+            ("RBREAK shop:job 0123456789ab", may_break_own),
+            ("RBREAK payroll 0123456789ab", may_do_all),
+            ("RPRIMARIES APPLY", may_do_all),
+        ] {
+            let reply = call(&mut client, command).await;
+            assert_eq!(!reply.is_error_with("NOPERM"), is_allowed, "{user}, {command}: {reply:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_restricted_users_pool_keeps_its_lock_in_an_outage() {
+    for is_frozen in [false, true] {
+        let mut upstream = guarded().await;
+        set_user(&upstream, "shop", "~shop:* +set +echo").await;
+        let (proxy, key) = (in_front_of(&upstream, false).await, format!("shop:{}", unique_key("job")));
+        let lock = granted(&log_in(&proxy, "AUTH shop shop").await.call(&["RLOCK", &key, LONGEST_TTL]).await);
+        let mut other = log_in(&proxy, "AUTH shop shop").await;
+        let mut stranger = ByteClient::connect(proxy.address()).await;
+        assert!(call(&mut stranger, "AUTH shop wrong").await.is_error());
+        if is_frozen {
+            upstream.pause();
+        } else {
+            upstream.kill();
+        }
+
+        let extend = format!("REXTEND {key} {} {LONGEST_TTL}", lock.token);
+        assert!(call(&mut stranger, &extend).await.is_error());
+        assert!(matches!(call(&mut other, &extend).await, Value::Integer(1..)), "{is_frozen}");
+        assert!(call(&mut other, "RLOCK payroll 1000").await.is_error_with("UPSTREAMDOWN"));
+        assert_eq!(other.call(&["RUNLOCK", &key, &lock.token]).await, Value::Integer(1));
+    }
+}
+
+#[tokio::test]
 async fn permissions_follow_the_user_and_its_acl() {
     let upstream = guarded().await;
     set_user(&upstream, "reader", "~* +get").await;
@@ -285,5 +332,19 @@ async fn a_user_of_the_proxy_needs_the_right_to_relay() {
         assert!(!call(&mut worker, command).await.is_error(), "{command}");
     }
     assert_locks(&mut worker).await;
-    assert!(upstream.exists("customer").await);
+
+    // Without an expiry, a lock lives on the upstream.
+    let (upstream_lock, lock) = (format!("adopted:{}", unique_key("job")), format!("adopted:{}", unique_key("job")));
+    assert_eq!(worker.call(&["SETNX", &upstream_lock, "me"]).await, Value::Integer(1));
+    let reply = worker.call(&["EVAL", "return redis.call('get', 'customer')", "1", &upstream_lock]).await;
+    assert!(reply.is_error_with("NOPERM"), "{reply:?}");
+
+    let release = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end
+        redis.call('del', KEYS[2]) redis.call('lpush', KEYS[2], 1) redis.call('pexpire', KEYS[2], 60000)
+        return redis.call('del', KEYS[1])";
+    assert_eq!(worker.call(&["SET", &lock, "me", "NX", "PX", "30000"]).await, Value::ok());
+    assert_eq!(worker.call(&["EVAL", release, "2", &lock, "customer", "me"]).await, Value::Integer(1));
+    // This runs on the upstream after any write of the release.
+    assert_eq!(worker.call(&["DEL", &upstream_lock]).await, Value::Integer(1));
+    assert_eq!(upstream.command(&["GET", "customer"]).await, Value::bulk("private"));
 }

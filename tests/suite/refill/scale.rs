@@ -61,7 +61,8 @@ async fn a_refill_may_outlast_the_quarantine() {
     fleet[0].restart().await;
     let is_overdue = async || {
         let target = proxy.command(&["RPRIMARIES"]).await.items()[0].clone();
-        target.field("quarantine_ms").integer() == 0 && format!("{:?}", target.field("refill")).contains("copied")
+        let is_over = target.field("quarantine_ms") == Some(&Value::Integer(0));
+        is_over && format!("{:?}", target.field("refill")).contains("copied")
     };
     eventually(is_overdue, "the quarantine to end during the refill").await;
     refilled(&proxy).await;

@@ -50,19 +50,22 @@ fn kill_host(run: &Child) {
 async fn a_success_is_shown_and_skips_the_job_until_it_is_broken() {
     let (proxy, key) = (&rig().await.proxy, unique_key("nightly"));
     let record = format!("{key}#done");
-    let owned = [&DAILY[..], &["--owner", "web-1"]].concat();
+    let owned = [&DAILY[..], &["--owner", "web-7"]].concat();
 
     assert_eq!(quietly(&job(proxy, &owned, &key, "echo ran").await), "ran");
     assert_eq!(ttl_ms(proxy, &record).await / HOUR_MS, 21);
     assert_eq!(job(proxy, &DAILY, &key, "echo ran").await, skipped());
     assert_eq!(output(waiter(proxy, &DAILY, &key)).await, skipped());
     let verbose = job(proxy, &["-v", "--once-per", "1d"], &key, "echo ran").await;
-    fails(&verbose, 75, "the job has run already: web-1 (succeeded at 20");
+    fails(&verbose, 75, "the job has run already: web-7 (succeeded at 20");
 
     let shown = quietly(&ran(&proxy.address(), &["inspect", &key]).await);
     let [state, success, skip] = shown.lines().collect::<Vec<_>>()[..] else { panic!("{shown}") };
-    assert!(state == "free" && success.starts_with("last success: 20") && success.ends_with("by web-1"), "{shown}");
+    assert!(state == "free" && success.starts_with("last success: 20") && success.ends_with("by web-7"), "{shown}");
     assert!(skip.ends_with(&format!("break the lock {record}")), "{shown}");
+
+    ran(&proxy.address(), &["break", "--yes", "--owner", "web-7"]).await;
+    assert_eq!(job(proxy, &DAILY, &key, "echo ran").await, skipped());
 
     quietly(&ran(&proxy.address(), &["break", "--yes", &record]).await);
     assert_eq!(job(proxy, &DAILY, &key, "exit 3").await.status, Some(3));

@@ -1,6 +1,6 @@
 use super::*;
 
-const HOMES: [Home; 4] = [Home::Primaries, Home::Announcing, Home::Upstream, Home::Nowhere];
+const HOMES: [Home; 5] = [Home::Primaries, Home::Announcing, Home::Upstream, Home::Unadopted, Home::Nowhere];
 
 fn steps<const N: usize>(entry: Entry, home: Home, seen: [Seen; N]) -> [Step; N] {
     let mut placing = Placing::new(entry, false);
@@ -34,9 +34,11 @@ fn walk(placing: Placing, seen: Seen, depth: usize) {
                 assert!(matches!(seen, Seen::Guard(found) if found != Found::Lock) && !placing.is_other_database);
                 assert!(reach == Reach::Release || seen == Seen::Guard(Found::Entered));
                 assert!(reach != Reach::Begin || home == Home::Primaries);
+                assert_ne!((seen, home), (Seen::Guard(Found::Free), Home::Unadopted));
             }
             Step::Upstream(OnFree::Run) => {
-                assert!(matches!(seen, Seen::Needs(Reach::Begin) | Seen::Record { exists: false }));
+                let is_foreign = (seen, home) == (Seen::Guard(Found::Free), Home::Unadopted);
+                assert!(is_foreign || matches!(seen, Seen::Needs(Reach::Begin) | Seen::Record { exists: false }));
                 assert_ne!(home, Home::Nowhere);
             }
             _ => {}

@@ -25,12 +25,20 @@ impl Primaries {
         let mut obstacles = obstacles(&primaries.iter().map(Voter::of).collect::<Vec<_>>(), quorum.needed());
         if obstacles.iter().all(|obstacle| obstacle.cause != Cause::FewVotes) {
             obstacles.extend(self.rehearsals.finding());
+            obstacles.extend(self.age_obstacle(&primaries));
         }
         obstacles.extend(self.durability_obstacle());
         let of_members = |known: &Membership| (Some(known.quarantine()), known.max_ttl_excess(self.now()));
         let (pause, max_ttl_excess) = self.shared().map_or_default(|shared| shared.read(of_members));
         let youth = self.set.maturity().and_then(|maturity| maturity.youth(self.max_ttl_limit.long()));
         Snapshot { primaries, voting, quorum, ready, keeps_locks, wait, obstacles, pause, max_ttl_excess, youth }
+    }
+
+    fn age_obstacle(&self, primaries: &[PrimarySnapshot]) -> Option<Obstacle> {
+        let node = self.shared().ok()?.read(|known| known.maturing_member(self.now()))?;
+        let name = &primaries.get(node.index())?.address;
+        let text = format!("{name} is younger than the others, and would pass that on; wait for max_ttl_ms");
+        Some(Cause::Unrepaired.because(text))
     }
 }
 
@@ -122,7 +130,7 @@ pub enum Cause {
     NoSync,
     /// `quarantine` is off, and a primary does not show whether it does.
     SyncUnknown,
-    /// A held lock is missing on a member. Only `RPRIMARIES CHECK` looks for that.
+    /// A member is younger than the others, or lacks a held lock. Only `RPRIMARIES CHECK` looks for the latter.
     Unrepaired,
     /// Another proxy cannot spare a vote. Only `RPRIMARIES CHECK` asks the others.
     OtherProxy,

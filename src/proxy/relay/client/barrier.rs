@@ -147,6 +147,8 @@ pub(super) enum AuthState {
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct UpstreamAuth {
     pub(super) state: AuthState,
+    /// Whether an earlier connection has confirmed the client's present login.
+    pub(super) was_confirmed: bool,
     /// Whether the upstream has sent any reply on this connection.
     pub(super) has_answered: bool,
     /// Whether the client has ever sent a password. If so, its successful commands do not prove that the upstream
@@ -268,7 +270,7 @@ impl UpstreamRelay {
 
     /// Returns whether the client may be a `default` user without rights. That user accepts any password, so neither a
     /// successful `AUTH` nor a `NOPERM` shows that the client knows one.
-    fn may_be_locked_out(&self, session: &SessionView<'_>) -> bool {
+    pub(super) fn may_be_locked_out(&self, session: &SessionView<'_>) -> bool {
         matches!(self.upstreams.auth_requirement(), AuthRequirement::NamedUser | AuthRequirement::Unknown)
             && !session.connection.is_trusted()
             && !self.client_state.identity().credentials.has_named_user()
@@ -638,7 +640,7 @@ impl UpstreamRelay {
             return RelayEvent::Reply(Reply::Error(LOCKED_OUT.into()));
         }
 
-        let is_known = self.needs_no_confirmation(session.connection) || self.is_permitted_in_outage(&pending);
+        let is_known = self.needs_no_confirmation(session.connection) || self.is_permitted_in_outage(session, &pending);
         let auth = if is_known { AuthRequirement::NoPassword } else { self.upstreams.auth_requirement() };
         if needs_merge(&pending) && self.upstreams.when_down() == UpstreamDown::Close {
             return RelayEvent::Close;

@@ -86,7 +86,8 @@ impl UpstreamRelay {
     /// Returns the link for a lock command that starts now.
     pub(crate) fn link(&mut self, connection: &Connection) -> UpstreamLink {
         let (database, options) = (self.database(), self.connect_options(connection));
-        self.link.get_or_insert_with(|| Box::new(LinkEnd::new())).link(database, options)
+        let link = self.link.get_or_insert_with(|| Box::new(LinkEnd::new())).link(database, options);
+        UpstreamLink { confined_user: connection.user().filter(|user| !user.rights.relay).cloned(), ..link }
     }
 
     /// Returns what gives another connection the client's user and database.
@@ -134,7 +135,7 @@ impl UpstreamRelay {
     }
 
     /// Queues the upstream writes, such as `PUBLISH`, that one request postponed until its lock had changed. If that
-    /// would exceed the limit on unanswered writes, drops all of them and reports them as failed.
+    /// would exceed the limit on unanswered writes, or the user may not relay, drops all of them and reports them as failed.
     pub(crate) fn defer(&mut self, writes: Vec<Vec<Bytes>>, reporter: &Arc<dyn ReportWrite>, connection: &Connection) {
         if writes.is_empty() {
             return;
@@ -148,7 +149,8 @@ impl UpstreamRelay {
 
         let writes: Vec<_> = writes.into_iter().map(pending).collect();
         let unanswered = self.unanswered_writes().filter(|write| write.reported_to.is_some()).count();
-        if unanswered + writes.len() <= DEFERRED_WRITES {
+        let may_relay = connection.user().is_none_or(|user| user.rights.relay);
+        if may_relay && unanswered + writes.len() <= DEFERRED_WRITES {
             self.deferred.extend(writes);
             self.connect_and_send_deferred(connection);
         }

@@ -1,19 +1,26 @@
 //! Lets a lock command send requests over its client's connection to the upstream, where they have that client's user and
 //! database.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::deferred::PendingWrite;
+use super::login::relaying_denial;
+use crate::command::CommandError;
+use crate::config::User;
 use crate::relay::ConnectOptions;
 
 /// The lock command's end. Requests are sent in order.
 #[derive(Clone)]
 pub(crate) struct UpstreamLink {
-    requests: mpsc::UnboundedSender<PendingWrite>,
+    pub(super) requests: mpsc::UnboundedSender<PendingWrite>,
     pub(crate) database: u32,
     /// What gives another connection the client's user and database.
     pub(crate) options: Box<ConnectOptions>,
+    /// The client's user, if that lacks the right `relay`.
+    pub(super) confined_user: Option<Arc<User>>,
 }
 
 /// The relay's end.
@@ -26,6 +33,11 @@ impl UpstreamLink {
     /// Returns the link of a client whose address relays nothing. Other connections get the proxy's own login.
     pub(crate) fn unconnected() -> Self {
         LinkEnd::new().link(0, ConnectOptions::default())
+    }
+
+    /// Fails unless the client's user may run a script on the upstream, which can reach every key there.
+    pub(crate) fn check_scripting(&self, command: &str) -> Result<(), CommandError> {
+        self.confined_user.as_ref().map_or(Ok(()), |user| Err(relaying_denial(user, command.as_bytes())))
     }
 
     /// Sends a request whose reply is ignored.
@@ -53,6 +65,6 @@ impl LinkEnd {
     }
 
     pub(super) fn link(&self, database: u32, options: ConnectOptions) -> UpstreamLink {
-        UpstreamLink { requests: self.sender.clone(), database, options: Box::new(options) }
+        UpstreamLink { requests: self.sender.clone(), database, options: Box::new(options), confined_user: None }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use redlock_resp::{Head, Reply, Request};
 
-use super::barrier::{BackgroundRequest, route};
+use super::barrier::{AuthState, BackgroundRequest, route};
 use super::lines::credentials;
 use super::permissions::{Decision, Permissions};
 use super::{RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
@@ -98,7 +98,7 @@ impl UpstreamRelay {
             (Decision::Denied(subject), Route::Lock(command), _) => {
                 Some(RelayEvent::refuse(subject.denial(self.upstream_user().unwrap_or(b"of this connection"), command)))
             }
-            (Decision::Unknown(_), _, Some(_)) if self.is_permitted_in_outage(&pending) => {
+            (Decision::Unknown(_), _, Some(_)) if self.is_permitted_in_outage(session, &pending) => {
                 Some(RelayEvent::Routed(pending))
             }
             (Decision::Unknown(_), _, Some(error)) => Some(RelayEvent::ReplyEncoded(BytesMut::from(&error[..]))),
@@ -114,6 +114,7 @@ impl UpstreamRelay {
     /// Must be called when the client's user may change.
     pub(super) fn forget_permissions(&mut self) {
         self.permissions = None;
+        self.upstream_auth.was_confirmed = false;
         for request in &mut self.background_requests {
             if matches!(request, BackgroundRequest::Probe(_)) {
                 *request = BackgroundRequest::Echo;
@@ -125,14 +126,24 @@ impl UpstreamRelay {
 /// Logins while the upstream is unavailable.
 impl UpstreamRelay {
     /// Whether the client's login allows `pending` although the upstream cannot be asked.
-    pub(super) fn is_permitted_in_outage(&self, pending: &Route) -> bool {
+    pub(super) fn is_permitted_in_outage(&self, session: &SessionView<'_>, pending: &Route) -> bool {
         if self.down.as_ref().is_some_and(OpenError::refuses_password) {
             return false;
         }
         let Route::Lock(command) = pending else { return self.has_known_login() };
 
         let has_allowed = self.permissions.as_ref().is_some_and(|permissions| permissions.has_allowed(command));
-        has_allowed || (self.has_known_login() && !command.is_for_operators())
+        // A pool may renew a lock over another connection than the one whose probe has allowed it.
+        let is_holder = command.has_token() && self.has_logged_in(session);
+        has_allowed || is_holder || (self.has_known_login() && !command.is_for_operators())
+    }
+
+    /// Whether the upstream has accepted a password from the client, and it has sent no other since.
+    fn has_logged_in(&self, session: &SessionView<'_>) -> bool {
+        let auth = &self.upstream_auth;
+        auth.authenticated
+            && (auth.state == AuthState::Confirmed || auth.was_confirmed)
+            && !self.may_be_locked_out(session)
     }
 
     /// Whether the client has sent the [known login](crate::relay::KnownLogin).

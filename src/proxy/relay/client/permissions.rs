@@ -1,7 +1,8 @@
 //! Limits the lock commands of a client that has logged in to the upstream to what its user may do there.
 //!
-//! That user gets the locks whose keys it may `SET`, also adopted ones without shadows, and the operator's commands if it has `@admin`. The proxy *probes* for
-//! that: it sends requests without effect over the client's connection, ahead of a barrier.
+//! That user gets the locks whose keys it may `SET`, also adopted ones without shadows, and the operator's commands if it has `@admin`.
+//! To break a lock it needs both, and to change the set every key. The proxy *probes* for that: it sends requests without effect
+//! over the client's connection, ahead of a barrier.
 //!
 //! The usual user has all rights, and reads that in its own ACL. Any other is probed with `SET`, which a pause of writes
 //! delays, and which a Dragonfly that is loading or is a replica leaves without a verdict.
@@ -93,6 +94,7 @@ impl Subject {
             Self::Read(key) => {
                 format!("read the '{}' lock: allow it EXISTS on that key on the upstream", printable(key, REASON_BYTES))
             }
+            Self::AnyKey => format!("run the '{}' command: allow it to SET every key on the upstream", command.name()),
             _ => format!("run the '{}' command: give it @admin on the upstream", command.name()),
         };
         CommandError::NoPermission { user: printable(user, REASON_BYTES), action }
@@ -118,12 +120,19 @@ impl Permissions {
             return Decision::Allowed;
         }
 
+        let is_allowed = |subject: &Subject| self.allowed.get(subject).copied().is_some_and(&is_recent);
+        let admin = ADMIN_COMMANDS.map(Subject::Admin);
+        // A monitoring user may have those two commands.
+        let needs_only_keys = command.is_intervention() && admin.iter().all(is_allowed);
+
         let mut needed = if self.reach == Reach::Everything {
             vec![user.map_or(Subject::Name, |user| Subject::Everything(Bytes::copy_from_slice(user)))]
-        } else if command.is_for_operators() {
-            ADMIN_COMMANDS.map(Subject::Admin).into()
+        } else if command.is_for_operators() && !needs_only_keys {
+            admin.into()
         } else if self.any_key.is_some_and(&is_recent) {
             return Decision::Allowed;
+        } else if self.reach == Reach::SomeKeys && matches!(command, LockCommand::ApplyPrimaries(_)) {
+            return Decision::Denied(Subject::AnyKey);
         } else if self.reach == Reach::SomeKeys {
             let subject = if command.reads_adopted() { Subject::Read } else { Subject::Key };
             let key = |name: &[u8]| subject(Bytes::copy_from_slice(main_lock(name).unwrap_or(name)));
@@ -132,7 +141,7 @@ impl Permissions {
             vec![Subject::AnyKey]
         };
 
-        needed.retain(|subject| !self.allowed.get(subject).copied().is_some_and(&is_recent));
+        needed.retain(|subject| !is_allowed(subject));
         match &self.denied {
             _ if needed.is_empty() => Decision::Allowed,
             Some(denied) if needed.contains(denied) => Decision::Denied(denied.clone()),

@@ -19,6 +19,30 @@ async fn the_upstream_gets_no_command() {
     assert_eq!(fleet[3].calls_of(["eval", "evalsha", "scan"]).await, [0; 3]);
 }
 
+#[tokio::test]
+async fn a_lock_is_not_read_into_a_cache_that_nothing_invalidates() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let (proxy, shadowing) = (start(unshadowed(&fleet)).await, start(lacking(&fleet).set("adopt", "job:*")).await);
+    let mut client = proxy.connect().await;
+    assert!(!client.call(&["HELLO", "3"]).await.is_error());
+    assert_eq!(client.call(&["CLIENT", "TRACKING", "ON"]).await, Value::ok());
+
+    assert!(takes(&mut client, "lock:a", "me").await);
+    assert!(client.call(&["GET", "lock:a"]).await.is_error_with("REFUSED"));
+    assert_eq!(client.call(&["EVAL", "return redis.call('get', KEYS[1])", "1", "lock:a"]).await, Value::bulk("me"));
+    assert!(client.call(&["GET", "data"]).await.is_null());
+
+    for mode in [&["CLIENT", "TRACKING", "OFF"][..], &["CLIENT", "TRACKING", "ON", "OPTIN"]] {
+        assert_eq!(client.call(mode).await, Value::ok());
+        assert_eq!(client.call(&["GET", "lock:a"]).await, Value::bulk("me"));
+    }
+
+    let mut client = shadowing.connect().await;
+    assert!(!client.call(&["HELLO", "3"]).await.is_error());
+    assert_eq!(client.call(&["CLIENT", "TRACKING", "ON"]).await, Value::ok());
+    assert!(client.call(&["GET", "job:a"]).await.is_null());
+}
+
 #[apply(simulated)]
 async fn locks_and_info_go_on_while_the_upstream_is_silent_or_gone() {
     let mut fleet = Fleet::start(Kind::any(), 4).await;

@@ -118,6 +118,19 @@ async fn another_applications_data_is_relayed_unchanged() {
     assert_eq!([proxy.counter("rlock_granted").await, other.counter("adopted_commands").await], [2, 0]);
 }
 
+#[apply(simulated)]
+async fn another_applications_delete_ends_no_lock_when_only_the_guard_has_looked() {
+    let fleet = Fleet::start(Kind::any(), 5).await;
+    let proxy = start(adopting(&fleet)).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    let other = start(lacking(&fleet).set("upstream", fleet[4].address()).set("adopt", "job:*")).await;
+    other.wait_for_log("another proxy adopts a pattern").await;
+
+    // Its own key makes the proxy serve the whole command.
+    assert_eq!(other.command(&["DEL", "job:a", "lock:a"]).await, Value::Integer(0));
+    assert_eq!(proxy.command(&["GET", "lock:a"]).await, Value::bulk("me"));
+}
+
 #[tokio::test]
 async fn a_pattern_is_followed_on_a_cluster() {
     let kind = Kind::any_with(Feature::ClusterBus);
