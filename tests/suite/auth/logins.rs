@@ -184,7 +184,7 @@ async fn an_operator_changes_only_what_it_may_write() {
 }
 
 #[tokio::test]
-async fn a_restricted_users_pool_keeps_its_lock_in_an_outage() {
+async fn a_restricted_users_pool_keeps_its_lock_while_the_upstream_stalls() {
     for is_frozen in [false, true] {
         let mut upstream = guarded().await;
         set_user(&upstream, "shop", "~shop:* +set +echo").await;
@@ -196,7 +196,7 @@ async fn a_restricted_users_pool_keeps_its_lock_in_an_outage() {
         if is_frozen {
             upstream.pause();
         } else {
-            upstream.kill();
+            assert_eq!(upstream.command(&["CLIENT", "PAUSE", "60000", "WRITE"]).await, Value::ok());
         }
 
         let extend = format!("REXTEND {key} {} {LONGEST_TTL}", lock.token);

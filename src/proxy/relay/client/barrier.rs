@@ -147,8 +147,6 @@ pub(super) enum AuthState {
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct UpstreamAuth {
     pub(super) state: AuthState,
-    /// Whether an earlier connection has confirmed the client's present login.
-    pub(super) was_confirmed: bool,
     /// Whether the upstream has sent any reply on this connection.
     pub(super) has_answered: bool,
     /// Whether the client has ever sent a password. If so, its successful commands do not prove that the upstream
@@ -264,13 +262,13 @@ impl UpstreamRelay {
     }
 
     /// Returns whether the upstream has shown that the client is authenticated.
-    fn is_confirmed(&self, session: &SessionView<'_>) -> bool {
+    pub(super) fn is_confirmed(&self, session: &SessionView<'_>) -> bool {
         self.upstream_auth.state == AuthState::Confirmed && !self.may_be_locked_out(session)
     }
 
     /// Returns whether the client may be a `default` user without rights. That user accepts any password, so neither a
     /// successful `AUTH` nor a `NOPERM` shows that the client knows one.
-    pub(super) fn may_be_locked_out(&self, session: &SessionView<'_>) -> bool {
+    fn may_be_locked_out(&self, session: &SessionView<'_>) -> bool {
         matches!(self.upstreams.auth_requirement(), AuthRequirement::NamedUser | AuthRequirement::Unknown)
             && !session.connection.is_trusted()
             && !self.client_state.identity().credentials.has_named_user()

@@ -70,7 +70,7 @@ impl UpstreamRelay {
 
         self.mode = Mode::new(self.mode.version());
         self.replies.restart(self.upstreams.reply_nesting());
-        self.upstream_auth.was_confirmed |= mem::take(&mut self.upstream_auth.state) == AuthState::Confirmed;
+        self.upstream_auth.state = AuthState::Unknown;
         self.internal_requests.clear();
         self.background_requests.clear();
         self.client_id = ClientId::Unknown;

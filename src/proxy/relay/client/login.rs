@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use redlock_resp::{Head, Reply, Request};
 
-use super::barrier::{AuthState, BackgroundRequest, route};
+use super::barrier::{BackgroundRequest, route};
 use super::lines::credentials;
 use super::permissions::{Decision, Permissions};
 use super::{RelayEvent, RelayStep, RequestGate, SessionView, UpstreamRelay};
@@ -114,7 +114,6 @@ impl UpstreamRelay {
     /// Must be called when the client's user may change.
     pub(super) fn forget_permissions(&mut self) {
         self.permissions = None;
-        self.upstream_auth.was_confirmed = false;
         for request in &mut self.background_requests {
             if matches!(request, BackgroundRequest::Probe(_)) {
                 *request = BackgroundRequest::Echo;
@@ -134,16 +133,8 @@ impl UpstreamRelay {
 
         let has_allowed = self.permissions.as_ref().is_some_and(|permissions| permissions.has_allowed(command));
         // A pool may renew a lock over another connection than the one whose probe has allowed it.
-        let is_holder = command.has_token() && self.has_logged_in(session);
+        let is_holder = command.has_token() && self.is_confirmed(session);
         has_allowed || is_holder || (self.has_known_login() && !command.is_for_operators())
-    }
-
-    /// Whether the upstream has accepted a password from the client, and it has sent no other since.
-    fn has_logged_in(&self, session: &SessionView<'_>) -> bool {
-        let auth = &self.upstream_auth;
-        auth.authenticated
-            && (auth.state == AuthState::Confirmed || auth.was_confirmed)
-            && !self.may_be_locked_out(session)
     }
 
     /// Whether the client has sent the [known login](crate::relay::KnownLogin).
