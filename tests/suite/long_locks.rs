@@ -1,7 +1,10 @@
 //! Locks of hours and days, with the default `max_ttl_ms` unless a test must outwait a quarantine.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
-use support::{Fleet, Kind, Proxy, ProxyOptions, Server, ServerOptions, Value, eventually, run_program};
+use support::{Fleet, Kind, Proxy, ProxyOptions, Relay, Server, ServerOptions, Value, eventually, run_program};
+use tokio::time::Instant;
 
 use crate::common::{
     PROXY, admin_address, every_primary_holds, former, get, granted, no_primary_holds, patient, settled, start, voters,
@@ -180,6 +183,28 @@ async fn a_set_of_the_previous_release_is_young_until_its_wait_is_ended() {
     older.kill();
     begin_now(&proxy).await;
     assert!(proxy.command(&["REXTEND", "held", &token, DAY]).await.integer() > 60_000);
+}
+
+#[apply(simulated)]
+async fn a_member_whose_copies_are_interrupted_does_not_vote_without_them() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let relay = Relay::start(fleet[0].address());
+    let addresses = [relay.address(), fleet[1].address(), fleet[2].address()];
+    let proxy = start(options(&addresses).set("max_ttl_ms", 2_000)).await;
+    granted(&proxy.command(&["RLOCK", "job", DAY]).await);
+    settled(&proxy).await;
+
+    fleet[0].restart().await;
+    let several_quarantines = Instant::now() + Duration::from_secs(12);
+    while Instant::now() < several_quarantines {
+        relay.hold_from("redlock-proxy:refill\r");
+        relay.holding().await;
+        relay.reset();
+        relay.heal();
+    }
+
+    voters(&proxy, 3).await;
+    assert!(fleet[0].exists("job").await);
 }
 
 #[apply(simulated)]

@@ -4,8 +4,8 @@
 //!   member that answers. It does not vote before that. If an operator ends the wait, it gets all locks from all that answer.
 //! - A sound member gets the long locks of the others if it is not [complete](super::age), or if they are older.
 //!
-//! A partial copy never opens a lock on the target, so that may vote or be in its grace period meanwhile. One that fails at the
-//! end of a quarantine keeps no member from voting, but that member stays young and incomplete.
+//! A partial copy never opens a lock on the target, so that may vote or be in its grace period meanwhile. One that is refused at
+//! the end of a quarantine keeps no member from voting, but that member stays young and incomplete.
 
 use alloc::vec::Vec;
 use core::time::Duration;

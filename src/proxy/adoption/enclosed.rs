@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use redlock_adopt::LockCode;
-use redlock_core::adoption::OnFree;
+use redlock_core::adoption::{Home, OnFree};
 use redlock_locks::adopted::Unserved;
 use redlock_locks::coordinator::ClientPresence;
 use redlock_resp::{Reply, parse_integer};
@@ -21,12 +21,14 @@ const LOST_UPSTREAM: &str = "UPSTREAMDOWN this lock lives on the upstream; the c
 pub(super) async fn run(
     code: &LockCode,
     on_free: OnFree,
+    home: Home,
     link: &UpstreamLink,
     adoption: &Adoption,
     client: &Arc<ClientPresence>,
 ) -> Result<Option<KeyOutcome>, Reply> {
-    if code.can_reach_others() {
-        link.check_scripting(code.name)?;
+    // A lock that began here could not be released by its script.
+    if on_free == OnFree::Run || code.can_reach_others() {
+        link.check_relaying(code.name)?;
     }
 
     let reply = ask(code.enclosed(on_free), link, client).await.ok_or(Reply::Error(LOST_UPSTREAM.into()))?;
@@ -43,8 +45,9 @@ pub(super) async fn run(
     code.observe_on_upstream(text_in(version));
     let (created, replies) = rest.split_last().filter(|_| !code.is_aborted()).ok_or(Reply::NullArray)?;
 
-    // An `RLOCK` may have written its records since they were read, and have looked at the upstream too early.
-    if let Some(undoing) = code.undoing(text_in(created)) {
+    // An `RLOCK` may have written its records since they were read, and have looked at the upstream too early. But the
+    // record of a pattern that the proxy lacks may be another application's.
+    if let Some(undoing) = code.undoing(text_in(created)).filter(|_| home != Home::Unadopted) {
         let has_record = has_record(code, adoption, client).await;
         if has_record != Ok(false) {
             ask(undoing, link, client).await;

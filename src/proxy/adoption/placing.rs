@@ -298,7 +298,7 @@ impl<'a> Run<'a> {
             None if self.take == Some(Take::WithoutExpiry) => self.adoption.report_missing_expiry(self.key()),
             None => {}
         }
-        Ok(enclosed::run(self.code, on_free, self.link, self.adoption, self.client)
+        Ok(enclosed::run(self.code, on_free, self.home(), self.link, self.adoption, self.client)
             .await?
             .map_or(Continue(Seen::Skipped(on_free)), Break))
     }

@@ -36,7 +36,10 @@ impl ReportWrite for Adoption {
         self.counters.adopted_writes_failed.increment();
         let (logged, what) = match error {
             Some(_) => (&self.log_once.refused_write, "was refused: check the key's type and the user's permissions"),
-            None => (&self.log_once.unsent_write, "was not sent: check that the upstream is reachable and keeps up"),
+            None => (
+                &self.log_once.unsent_write,
+                "was not sent: check that the upstream is reachable and keeps up, and that the user may relay",
+            ),
         };
         if !logged.swap(true, Ordering::Relaxed) {
             let [command, key] = [0, 1].map(|index| words.get(index).map(|word| shown(word)));

@@ -88,7 +88,7 @@ async fn keep_renewing(
             sleep(UPSTREAM_CHECK_INTERVAL).await;
         }
     };
-    if lacks_upstream && link.check_scripting(code.name).is_ok() {
+    if lacks_upstream && link.check_relaying(code.name).is_ok() {
         let _ = timeout(WATCHDOG_RETRY_TIME, renew).await;
     }
 }

@@ -45,7 +45,7 @@ impl World {
         let proxy = &self.processes[call.process];
         let listed = self.truth.sets[proxy.settings.set].listed;
         let is_member_away = listed & !proxy.sight.answering != NONE;
-        let sees_too_few = (self.storing(id) & proxy.sight.answering).count() < self.quorum(proxy);
+        let sees_too_few = (1..self.quorum(proxy)).contains(&(self.storing(id) & proxy.sight.answering).count());
         let knows_validity = self.ledger.grants[id].told_by.contains(&call.process);
 
         let is_undecided = error.is_some_and(|error| error.starts_with("NOQUORUM"));

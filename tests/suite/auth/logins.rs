@@ -335,7 +335,8 @@ async fn a_user_of_the_proxy_needs_the_right_to_relay() {
 
     // Without an expiry, a lock lives on the upstream.
     let (upstream_lock, lock) = (format!("adopted:{}", unique_key("job")), format!("adopted:{}", unique_key("job")));
-    assert_eq!(worker.call(&["SETNX", &upstream_lock, "me"]).await, Value::Integer(1));
+    assert!(worker.call(&["SETNX", &upstream_lock, "me"]).await.is_error_with("NOPERM"));
+    assert_eq!(upstream.command(&["SETNX", &upstream_lock, "me"]).await, Value::Integer(1));
     let reply = worker.call(&["EVAL", "return redis.call('get', 'customer')", "1", &upstream_lock]).await;
     assert!(reply.is_error_with("NOPERM"), "{reply:?}");
 

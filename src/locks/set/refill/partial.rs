@@ -27,9 +27,9 @@ use crate::limits::{
     PARTIAL_COPY_BATCH, PARTIAL_COPY_PAUSE_LONGEST, RECORD_MS, REFILL_PAGE, REFILL_RETRY_MAX, REFILL_SWEEP_DELAY,
 };
 use crate::lock::{FENCE_PREFIX, KEY_BLOCKER, Moment, Token};
-use crate::primary::MarkerState;
 use crate::primary::members::PartialCopy;
 use crate::primary::own_keys::{GUARD_PREFIX, RECEIPT_PREFIX, TOMBSTONE, guard_hash};
+use crate::primary::{MarkerState, NoVoteReason};
 
 /// Expiries that are this close stem from the same request. A long lock's validity allows for that much.
 const SAME_EXPIRY_MS: u64 = 1_000;
@@ -75,7 +75,11 @@ impl Refiller {
 
             if !matches!(copied, Err(RefillError::Changed | RefillError::Claimed(_))) {
                 has_failed |= copied.is_err();
-                self.set.record_partial_copy(&order, copied.ok());
+                // A recorded failure lets the target vote without the copy. A source that is gone needs none.
+                let is_retried = order.is_urgent && copied.as_ref().is_err_and(is_passing);
+                if !is_retried {
+                    self.set.record_partial_copy(&order, copied.ok());
+                }
             }
         }
 
@@ -85,6 +89,12 @@ impl Refiller {
             retries.0 = Some((self.clock.now().after(backoff.next_delay()), backoff));
         }
     }
+}
+
+/// Whether a server has failed for a reason that is not in its configuration.
+fn is_passing(error: &RefillError) -> bool {
+    let RefillError::Failed(_, reason) = error else { return false };
+    !matches!(reason, NoVoteReason::Other(_) | NoVoteReason::AuthenticationFailed)
 }
 
 impl Copying<'_> {

@@ -35,8 +35,8 @@ impl UpstreamLink {
         LinkEnd::new().link(0, ConnectOptions::default())
     }
 
-    /// Fails unless the client's user may run a script on the upstream, which can reach every key there.
-    pub(crate) fn check_scripting(&self, command: &str) -> Result<(), CommandError> {
+    /// Fails unless the client's user may run its code on the upstream, where a script can reach every key.
+    pub(crate) fn check_relaying(&self, command: &str) -> Result<(), CommandError> {
         self.confined_user.as_ref().map_or(Ok(()), |user| Err(relaying_denial(user, command.as_bytes())))
     }
 

@@ -118,8 +118,8 @@ async fn another_applications_data_is_relayed_unchanged() {
     assert_eq!([proxy.counter("rlock_granted").await, other.counter("adopted_commands").await], [2, 0]);
 }
 
-#[apply(simulated)]
-async fn another_applications_delete_ends_no_lock_when_only_the_guard_has_looked() {
+#[tokio::test]
+async fn another_applications_key_stays_its_own_when_only_the_guard_has_looked() {
     let fleet = Fleet::start(Kind::any(), 5).await;
     let proxy = start(adopting(&fleet)).await;
     assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
@@ -128,6 +128,12 @@ async fn another_applications_delete_ends_no_lock_when_only_the_guard_has_looked
 
     // Its own key makes the proxy serve the whole command.
     assert_eq!(other.command(&["DEL", "job:a", "lock:a"]).await, Value::Integer(0));
+
+    // So does a login that it cannot follow.
+    fleet[4].command(&["ACL", "SETUSER", "app", "on", ">app", "~*", "+@all"]).await;
+    let mut client = other.connect().await;
+    client.send_raw("CLIENT SETNAME app\r\nAUTH app app\r\nSET lock:a other NX PX 9000\r\n").await;
+    assert_eq!(client.read_replies(3).await[2], Value::ok());
     assert_eq!(proxy.command(&["GET", "lock:a"]).await, Value::bulk("me"));
 }
 
