@@ -208,6 +208,20 @@ async fn a_member_whose_copies_are_interrupted_does_not_vote_without_them() {
 }
 
 #[apply(simulated)]
+async fn a_member_is_refilled_from_a_source_that_takes_no_new_connection() {
+    let mut fleet = Fleet::start(Kind::any(), 3).await;
+    let relay = Relay::start(fleet[1].address());
+    let proxy = start(options(&[fleet[0].address(), relay.address(), fleet[2].address()])).await;
+    granted(&proxy.command(&["RLOCK", "job", DAY]).await);
+    settled(&proxy).await;
+
+    relay.refuse();
+    fleet[0].restart().await;
+    eventually(async || proxy.counter("refills").await == 1, "the refill").await;
+    assert!(fleet[0].exists("job").await);
+}
+
+#[apply(simulated)]
 async fn no_restart_is_allowed_that_would_spread_a_members_youth() {
     let mut fleet = Fleet::start(Kind::any(), 3).await;
     let proxy = start(options(&fleet.addresses()).set("max_ttl_ms", 5_000)).await;

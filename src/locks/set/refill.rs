@@ -23,7 +23,7 @@
 //! This module does no I/O: `servers` sends the requests.
 //!
 //! A refill uses connections of its own, so that its large replies do not delay lock operations. It falls back to a
-//! link if new connections reach another server.
+//! link if new connections fail, or reach another server.
 //!
 //! # What a refill can leave behind
 //!

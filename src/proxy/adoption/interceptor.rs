@@ -345,11 +345,11 @@ impl Interceptor {
     }
 }
 
-/// Takes a `CLIENT TRACKING`. With `OPTIN`, `OPTOUT` or `BCAST`, a client caches only the keys that it chooses.
+/// Takes a `CLIENT TRACKING`. With `OPTIN` or `BCAST`, a client caches only the keys that it chooses.
 fn tracks_every_read(request: &[u8]) -> bool {
     let words = words_in(request).unwrap_or_default();
     let has = |option: &[u8]| words.iter().any(|word| word.eq_ignore_ascii_case(option));
-    has(b"on") && !has(b"optin") && !has(b"optout") && !has(b"bcast")
+    has(b"on") && !has(b"optin") && !has(b"bcast")
 }
 
 /// Whether the reply would tell a cluster client where the nodes are.

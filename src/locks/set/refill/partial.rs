@@ -27,7 +27,7 @@ use crate::limits::{
     PARTIAL_COPY_BATCH, PARTIAL_COPY_PAUSE_LONGEST, RECORD_MS, REFILL_PAGE, REFILL_RETRY_MAX, REFILL_SWEEP_DELAY,
 };
 use crate::lock::{FENCE_PREFIX, KEY_BLOCKER, Moment, Token};
-use crate::primary::members::PartialCopy;
+use crate::primary::members::{OtherKind, PartialCopy};
 use crate::primary::own_keys::{GUARD_PREFIX, RECEIPT_PREFIX, TOMBSTONE, guard_hash};
 use crate::primary::{MarkerState, NoVoteReason};
 
@@ -94,7 +94,8 @@ impl Refiller {
 /// Whether a server has failed for a reason that is not in its configuration.
 fn is_passing(error: &RefillError) -> bool {
     let RefillError::Failed(_, reason) = error else { return false };
-    !matches!(reason, NoVoteReason::Other(_) | NoVoteReason::AuthenticationFailed)
+    let is_refusing_writes = matches!(reason.other_kind(), Some(OtherKind::TooFewReplicas | OtherKind::CannotSave));
+    is_refusing_writes || !matches!(reason, NoVoteReason::Other(_) | NoVoteReason::AuthenticationFailed)
 }
 
 impl Copying<'_> {

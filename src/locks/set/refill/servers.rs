@@ -173,7 +173,7 @@ impl RefillWire {
 
         let _permit = self.connections[node.index()].acquire().await;
         let exchange = async {
-            let Some(mut connection) = Box::pin(self.connection(node)).await? else {
+            let Some(mut connection) = Box::pin(self.connection(node)).await else {
                 // Lock operations wait for all of it.
                 self.session().delays.record_slow();
                 let (query, outcome) = Query::new(commands, count);
@@ -195,6 +195,7 @@ impl RefillWire {
             }
             failed => {
                 self.session().idle.retain(|(other, _)| *other != node);
+                self.session().over_links.remove(node);
                 Err(failed.err().map_or(RefillError::Changed, |reason| self.failed(node, reason)))
             }
         }
@@ -249,10 +250,10 @@ impl RefillWire {
 
     /// Returns an idle or new connection, or `None` if the link must be used. Making the link reconnect instead would lose
     /// a second member while the first is quarantined.
-    async fn connection(&self, node: NodeId) -> Result<Option<Dedicated>, NoVoteReason> {
+    async fn connection(&self, node: NodeId) -> Option<Dedicated> {
         let idle = self.session().idle.extract_if(.., |(other, _)| *other == node).next();
         if idle.is_some() || self.session().over_links.contains(node) {
-            return Ok(idle.map(|(_, connection)| connection));
+            return idle.map(|(_, connection)| connection);
         }
         let settings = &self.servers[node.index()];
         let open = async {
@@ -265,18 +266,21 @@ impl RefillWire {
             Ok(Dedicated { wire, run, evictions })
         };
         let limit = settings.connect_timeout;
-        match timeout(limit, open).await.map_err(|_| NoVoteReason::TimedOut(limit))? {
-            Err(
-                reason @ (NoVoteReason::Other(_) | NoVoteReason::AuthenticationFailed | NoVoteReason::TooManyClients),
-            ) => {
-                if settings.logged.is_new_finding(format!("refill: {reason}")) {
-                    tracing::warn!(target: LOG_TARGET, primary = %settings.locator, %reason, "only open connections reach this primary; the refill uses them");
-                }
-                self.session().over_links.insert(node);
-                Ok(None)
-            }
-            opened => opened.map(Some),
+        let reason = match timeout(limit, open).await.unwrap_or(Err(NoVoteReason::TimedOut(limit))) {
+            Ok(connection) => return Some(connection),
+            Err(reason) => reason,
+        };
+
+        // For any other reason, the server is probably down, which the link reports.
+        let is_refused = matches!(
+            reason,
+            NoVoteReason::Other(_) | NoVoteReason::AuthenticationFailed | NoVoteReason::TooManyClients
+        );
+        if is_refused && settings.logged.is_new_finding(format!("refill: {reason}")) {
+            tracing::warn!(target: LOG_TARGET, primary = %settings.locator, %reason, "only open connections reach this primary; the refill uses them");
         }
+        self.session().over_links.insert(node);
+        None
     }
 
     fn failed(&self, node: NodeId, reason: NoVoteReason) -> RefillError {
