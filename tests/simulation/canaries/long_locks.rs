@@ -35,7 +35,9 @@ fn a_loss_makes_a_member_young_and_a_refill_no_older_than_its_sources() {
 
 #[test]
 fn a_member_that_waits_out_its_quarantine_gets_the_survivors_long_locks() {
-    let world = Canary::NoPartialCopies.breaks(Exclusion, &frozen(20_000, [(6_000, Stop(A | B, Wipe, 100))]));
+    // Without the foreign key, the member whose quarantine ends last could be refilled from the other two.
+    let events = [(5_000, Event::Call(C, "SET session value PX 60000")), (6_000, Stop(A | B, Wipe, 100))];
+    let world = Canary::NoPartialCopies.breaks(Exclusion, &frozen(20_000, events));
     assert_eq!((world.excused(Exclusion), world.storing_at(19_000)), (0, ABC));
 }
 
