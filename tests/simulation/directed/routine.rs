@@ -46,7 +46,7 @@ fn only_a_plain_renewal_at_another_proxy_waits_for_an_absent_granter() {
     let excused = |renewal, is_balanced| {
         let run = |seed| {
             let holder = Client { seed, ttl: 30_000, renewal, hold: (25_000, 25_000), is_balanced, ..ONCE };
-            let world = play(&routine(27_000, without(C, 0, holder)).and([(100, Isolate(B, EVER))]));
+            let world = play(&routine(27_000, without(C, 0, holder)).and([(1_000, Isolate(B, EVER))]));
             world.excused(Oracle::Service)
         };
         (0..4).map(run).sum::<u64>()
