@@ -84,7 +84,7 @@ endif
 .PHONY: test
 # Tests with real processes mostly wait. The simulated ones would take the cores from them, so they run first.
 test: real_threads := $(or $(RUST_TEST_THREADS),10)
-test: setup ## unit tests, the simulation, and real servers (3 min, once built); ONLY="refill:: grace::" selects tests by prefix
+test: setup ## unit tests, the simulation, and real servers (5 min, once built); ONLY="refill:: grace::" selects tests by prefix
 	@status=0; $(more_descriptors); export $(test_environment) $(few_worlds); \
 	$(if $(ONLY),,$(quick) --test suite -- ::simulated $(skipped) || status=1;) \
 	$(quick) --tests -- --test-threads $(real_threads) $(or $(ONLY),--skip ::simulated) $(skipped) || status=1; \
@@ -111,7 +111,7 @@ test-linux: root setup-linux ## the tests that need root, namespaces, Linux or i
 	exit $$status
 
 .PHONY: worlds
-worlds: setup ## the directed worlds, and 1,000 random ones or REDLOCK_SEEDS= (12 min, once built)
+worlds: setup ## the directed worlds, and 1,000 random ones or REDLOCK_SEEDS= (25 min, once built)
 	$(test_environment) $(quick) --lib -- random_worlds $(long_worlds)
 
 .PHONY: test-real
@@ -135,7 +135,7 @@ interop: linux setup ## clients, Redlock libraries and examples in their languag
 	$(test_environment) RSLOCK_PROFILE=dev "$${CARGO_TARGET_DIR:-target}/debug/interop" $(ONLY)
 
 .PHONY: conformance
-conformance: linux setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (9 min)
+conformance: linux setup ## `run`, the packages and the examples' helpers against faults and a rival; ONLY="go node" selects some (20 min)
 	@scripts/tools interop
 	$(CARGO) build --locked --bin redlock-proxy --example holder --example driver
 	$(test_environment) $(CARGO) run --locked --package interop --bin conformance -- $(ONLY)
@@ -175,7 +175,7 @@ bench: linux ## benchmark locks and the relay against baselines, Redlock librari
 
 .PHONY: dist
 dist: static_target = $(shell uname -m)-unknown-linux-musl
-dist: linux ## a .deb, and an archive with a static binary for any Linux, in target/dist, both profile-guided (30 min)
+dist: linux ## a .deb, and an archive with a static binary for any Linux, in target/dist, both profile-guided (80 min of one core)
 	@scripts/tools redis musl cargo-deb
 	export CARGO="$(CARGO)" PATH="$(cached_tools):$$PATH" \
 	  && dynamic=$$(scripts/optimize) \
