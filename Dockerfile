@@ -26,7 +26,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 FROM debian:13.1-slim AS runtime
 LABEL org.opencontainers.image.title="redlock-proxy" \
       org.opencontainers.image.description="A Redis-protocol proxy that adds Redlock semantics: RLOCK, RUNLOCK and REXTEND over a quorum of primaries" \
-      org.opencontainers.image.version="0.10.0" \
+      org.opencontainers.image.version="0.11.0" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0"
 # The CA certificates for rediss://.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/

@@ -50,7 +50,7 @@ services:
 
   proxy:
     build: .
-    image: redlock-proxy:0.10.0
+    image: redlock-proxy:0.11.0
     # Otherwise Compose tries a pull first, and keeps an image of older sources.
     pull_policy: build
     # Loopback only: there is no password by default (see below), and a port that Docker publishes on all interfaces

@@ -18,7 +18,7 @@ import (
 )
 
 // Version is the release of redlock-proxy to which this package belongs.
-const Version = "0.10.0"
+const Version = "0.11.0"
 
 const (
 	// After this time, a proxy counts as silent.

@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>redlock-proxy</groupId>
   <artifactId>redlock-proxy-client</artifactId>
-  <version>0.10.0</version>
+  <version>0.11.0</version>
   <name>redlock-proxy-client</name>
   <description>Self-renewing locks and leader election on redlock-proxy</description>
   <licenses>

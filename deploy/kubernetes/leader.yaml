@@ -1,6 +1,6 @@
 # An application with one active pod and one standby. Its image needs `redlock-proxy`: the archive's static binary, or
 # on Debian 13:
-#   COPY --from=redlock-proxy:0.10.0 /usr/local/bin/redlock-proxy /usr/local/bin/
+#   COPY --from=redlock-proxy:0.11.0 /usr/local/bin/redlock-proxy /usr/local/bin/
 apiVersion: apps/v1
 kind: Deployment
 metadata:

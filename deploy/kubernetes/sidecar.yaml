@@ -17,7 +17,7 @@ spec:
         # A native sidecar (Kubernetes 1.29 or later) starts before the application and stops after it, so the
         # application can still release its locks.
         - name: redlock-proxy
-          image: redlock-proxy:0.10.0
+          image: redlock-proxy:0.11.0
           restartPolicy: Always
           args:
             # Open to every user in this pod. For a client without Unix sockets, use --listen=127.0.0.1:6379

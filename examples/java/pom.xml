@@ -11,7 +11,7 @@
     <dependency>
       <groupId>redlock-proxy</groupId>
       <artifactId>redlock-proxy-client</artifactId>
-      <version>0.10.0</version>
+      <version>0.11.0</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>

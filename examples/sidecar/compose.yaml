@@ -1,7 +1,7 @@
 # redlock-proxy beside an application. They share a Unix socket, which only containers with this volume can reach.
 services:
   proxy:
-    image: redlock-proxy:0.10.0
+    image: redlock-proxy:0.11.0
     command:
       # If the primaries have a password, use the mode 0660, and give both containers one group.
       - --set=listen=[{"address":"unix:/run/redlock-proxy/proxy.sock","mode":"0666"}]

@@ -16,7 +16,7 @@
     <dependency>
       <groupId>redlock-proxy</groupId>
       <artifactId>redlock-proxy-client</artifactId>
-      <version>0.10.0</version>
+      <version>0.11.0</version>
     </dependency>
     <!-- Quartz logs by SLF4J; this throws it away, where a real program has its own. -->
     <dependency>
