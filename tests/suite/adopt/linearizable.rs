@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use support::linearizable::{Dialect, Profile, Spec, Summary, TcpConnection, Workload};
+use support::linearizable::{Dialect, Placement, Profile, Spec, Summary, TcpConnection, Workload};
 use support::{Feature, Fleet, Kind, LockState, Patterns, Proxy, Random, Server, ServerOptions};
 
 use super::{adopting, lock};
@@ -15,12 +15,17 @@ const MAX_TTL_MS: u64 = 1_000;
 const CLIENTS: usize = 4;
 const MAX_PAUSE: Duration = Duration::from_millis(3);
 
-/// Runs concurrent clients that send random commands of this `profile` on `key`, and checks that the history is
+/// Runs concurrent clients that send random commands of this `profile` on one key, and checks that the history is
 /// linearizable.
-async fn run(key: String, spec: Spec, profile: Profile, addresses: &[String], uses_absolute_times: bool) -> Summary {
+async fn run(
+    placement: Placement,
+    spec: Spec,
+    profile: Profile,
+    addresses: &[String],
+    uses_absolute_times: bool,
+) -> Summary {
     let seed = from_environment("REDLOCK_SEED").unwrap_or(0);
-    let new = if spec.dialect == Dialect::Adopted { Workload::with_shadows } else { Workload::new };
-    let workload = new(spec, profile, seed, addresses.len());
+    let (key, workload) = (lock(), Workload::placed(placement, spec, profile, seed, addresses.len()));
     let client = |number| {
         let connection = TcpConnection::new(&key, addresses);
         workload.client(
@@ -67,7 +72,8 @@ async fn the_model_explains_the_histories_of_a_plain_server() {
         let server = Server::start(kind, ServerOptions::default()).await;
         let (addresses, is_as_modelled) = ([server.address()], expired_set_is_a_write(&server).await);
         for summary in
-            join_all(Profile::all().map(|profile| run(lock(), spec, profile, &addresses, is_as_modelled))).await
+            join_all(Profile::all().map(|profile| run(Placement::Single, spec, profile, &addresses, is_as_modelled)))
+                .await
         {
             assert_eq!(summary.failed, 0, "{kind}");
         }
@@ -86,15 +92,17 @@ async fn histories_through_two_proxies_are_linearizable() {
     let addresses = proxies.each_ref().map(Proxy::address);
     let spec = Spec { dialect: Dialect::Adopted, max_ttl_ms: MAX_TTL_MS, max_delay: Duration::from_millis(500) };
     let mut total = Summary::default();
-    for summary in join_all(Profile::all().map(|profile| run(lock(), spec, profile, &addresses, true))).await {
+    for summary in
+        join_all(Profile::all().map(|profile| run(Placement::Shadowed, spec, profile, &addresses, true))).await
+    {
         total += summary;
     }
     // On a busy machine, a few short locks expire before their reply. The simulation has the strict bound.
     assert!(total.failed * 10 <= total.operations, "too many failures: {total:?}");
 }
 
-/// A pending proxy takes locks on the upstream, so each key's locks begin in both places. `Mixed` is left out, since the upstream accepts a lock without an
-/// expiry.
+/// A pending proxy takes locks on the upstream, so each key's locks begin in both places. `Mixed` is left out, since the upstream
+/// accepts a lock without an expiry.
 #[tokio::test]
 async fn histories_through_a_follower_are_linearizable() {
     let _heavy = HEAVY.lock().await;
@@ -105,7 +113,7 @@ async fn histories_through_a_follower_are_linearizable() {
 
     let follower = start(options.set("adopt_pending", "lock:*")).await;
     let addresses = [adopting.address(), follower.address()];
-    let programs = Profile::all().skip(1).map(|profile| run(lock(), spec, profile, &addresses, false));
+    let programs = Profile::all().skip(1).map(|profile| run(Placement::Followed, spec, profile, &addresses, false));
     let summaries = join_all(programs).await;
     assert!(summaries.iter().all(|it| it.failed * 10 <= it.operations), "{summaries:?}");
     assert!(follower.counter("adopted_commands").await > 0);

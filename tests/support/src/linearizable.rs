@@ -31,7 +31,7 @@ use std::time::Duration;
 pub use checker::{Violation, check, shows_holder};
 pub use request::{Framing, Request};
 pub use tcp::TcpConnection;
-pub use workload::{Client, Connection, Profile, Response, Summary, Workload};
+pub use workload::{Client, Connection, Placement, Profile, Response, Summary, Workload};
 
 use crate::Value;
 

@@ -42,6 +42,21 @@ async fn a_holder_may_use_any_proxy_during_the_move_and_back() {
 }
 
 #[apply(simulated)]
+async fn a_shortened_locks_shadow_delays_only_locks_that_begin_on_the_upstream() {
+    let fleet = Fleet::start(Kind::any(), 4).await;
+    let proxy = start(adopting(&fleet)).await;
+    let pending = start(lacking(&fleet).set("adopt_pending", "lock:*")).await;
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert_eq!(proxy.command(&["PEXPIRE", "lock:a", "100"]).await, Value::Integer(1));
+    eventually(async || proxy.command(&["GET", "lock:a"]).await.is_null(), "the lock to expire").await;
+
+    let refusal = pending.command(&["SET", "lock:a", "you", "NX", "GET", "PX", "50000"]).await;
+    assert_eq!(refusal, Value::bulk("\x01you\x01"));
+    assert_eq!(take(&proxy, "lock:a", "me").await, Value::ok());
+    assert_eq!(release(&proxy, "lock:a", "me").await, Value::Integer(1));
+}
+
+#[apply(simulated)]
 async fn a_proxy_without_the_pattern_serves_its_held_locks() {
     for own in [None, Some("lock:z*,job:*")] {
         let mut fleet = Fleet::start(Kind::any(), 4).await;

@@ -50,6 +50,19 @@ impl Profile {
     }
 }
 
+/// Where a key's locks live, which limits the commands that behave as on one server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Placement {
+    /// On a plain server, or on the primaries alone.
+    Single,
+    /// On the primaries, with shadows. No client sends `SETNX` without an expiry, whose lock would stay on the upstream and
+    /// have only that server's commands.
+    Shadowed,
+    /// Like `Shadowed`, but the locks of some proxies begin on the upstream. No client shortens a lock, since its shadow
+    /// would go on refusing those. Nor does one delete another's: if such a lock ends before its reply, the take may run again.
+    Followed,
+}
+
 /// The transport over which one test client sends requests to any of the proxies.
 pub trait Connection {
     /// Sends a request through the proxy with this index. Any result other than `Response::Reply` also cancels the
@@ -101,7 +114,7 @@ pub struct Workload {
     profile: Profile,
     seed: u64,
     proxies: usize,
-    has_shadows: bool,
+    placement: Placement,
     origin: Instant,
     shared: Mutex<Shared>,
 }
@@ -118,21 +131,13 @@ struct Shared {
 impl Workload {
     /// Creates a workload for a key that does not exist yet. Its clients spread their requests over `proxies` proxies.
     pub fn new(spec: Spec, profile: Profile, seed: u64, proxies: usize) -> Arc<Self> {
-        Arc::new(Self {
-            spec,
-            profile,
-            has_shadows: false,
-            seed,
-            proxies,
-            origin: Instant::now(),
-            shared: Mutex::default(),
-        })
+        Self::placed(Placement::Single, spec, profile, seed, proxies)
     }
 
-    /// Like `new`, but leaves out `SETNX` without an expiry, whose lock stays on the upstream and has only that server's commands.
-    pub fn with_shadows(spec: Spec, profile: Profile, seed: u64, proxies: usize) -> Arc<Self> {
+    /// Like `new`, for a key whose locks do not live in one place alone.
+    pub fn placed(placement: Placement, spec: Spec, profile: Profile, seed: u64, proxies: usize) -> Arc<Self> {
         let (origin, shared) = (Instant::now(), Mutex::default());
-        Arc::new(Self { spec, profile, seed, proxies, has_shadows: true, origin, shared })
+        Arc::new(Self { spec, profile, seed, proxies, placement, origin, shared })
     }
 
     /// Creates the workload's client with this number, which pauses for up to `max_pause` before each request.
@@ -237,7 +242,7 @@ impl<C: Connection> Client<C> {
             request.make_absolute(unix_ms);
         }
         let reply = match self.connection.call(proxy, &request).await {
-            Response::Reply(reply) => Some(reply),
+            Response::Reply(reply) => Some(self.without_placeholder(reply)),
             Response::Failed => None,
             Response::NotSent => return None,
         };
@@ -252,6 +257,12 @@ impl<C: Connection> Client<C> {
         shared.summary += Summary { operations: 1, failed: reply.is_none().into(), grants: granted.is_some().into() };
         shared.history.push(Operation { client: self.number, proxy, request, start, end, reply: reply.clone() });
         reply
+    }
+
+    /// A take that only a shadow has refused is told of a placeholder. The checker calls that unknown holder `LockValue::MAX`.
+    fn without_placeholder(&self, reply: Value) -> Value {
+        let is_placeholder = matches!(&reply, Value::Bulk(value) if value.starts_with(b"\x01"));
+        if is_placeholder && self.is_followed() { Value::bulk(LockValue::MAX.to_string()) } else { reply }
     }
 
     /// Runs `WATCH`, `GET` and a transaction that usually acquires the lock if it was free, and otherwise renews or
@@ -315,6 +326,7 @@ impl<C> Client<C> {
             0..40 => Command::Script(Script::Enter, field, ttl_ms),
             40..80 => Command::Script(Script::Leave, field, self.pick(&[0, ttl_ms])),
             80..90 => Command::Script(Script::Count, field, 0),
+            _ if self.is_followed() => self.pick(&[Command::Exists, Command::Pttl]),
             _ => self.pick(&[Command::Del, Command::Exists, Command::Pttl, Command::Expire(ttl_ms, ExpireIf::Always)]),
         }
     }
@@ -354,7 +366,7 @@ impl<C> Client<C> {
         let (value, ttl_ms) = (self.new_value(), self.ttl_ms());
         let script = self.pick(&[Script::Take, Script::TakeOrRenew, Script::TakeOrGet, Script::TakeOrPttl]);
         match self.random.random_range(0..10) {
-            0 if !self.workload.has_shadows => Command::SetNx(value),
+            0 if self.workload.placement == Placement::Single => Command::SetNx(value),
             1 => Command::Set { value, condition: SetIf::Nx, expiry: Expiry::After(ttl_ms), get: true },
             2..6 => set_nx(value, ttl_ms),
             _ => Command::Script(script, value, ttl_ms),
@@ -399,7 +411,14 @@ impl<C> Client<C> {
 
     /// Picks a random ttl. Some are so short that the lock expires while clients use it.
     fn ttl_ms(&mut self) -> u64 {
+        if self.is_followed() {
+            return self.longest_ttl_ms();
+        }
         self.pick(&[10, 30, 100, 300, 1_000, self.longest_ttl_ms()])
+    }
+
+    fn is_followed(&self) -> bool {
+        self.workload.placement == Placement::Followed
     }
 
     fn longest_ttl_ms(&self) -> u64 {
