@@ -38,7 +38,7 @@ pub use self::shared_members::MaxTtl;
 pub use self::status::{LastError, PrimaryState, VOTES};
 pub use self::vote::{Ballot, Ticket, Vote};
 pub(crate) use self::vote::{Count, FollowUp, NO_REASONS, NoVoteReasons, SingleRound, Voters, Watched};
-use crate::limits::MULTITHREADED_SERVER_LINKS;
+use crate::limits::{MULTITHREADED_SERVER_LINKS, PRIMARIES};
 use crate::lock::{Moment, NodeId};
 
 /// One independent server of the set, as the coordinator sees it.
@@ -138,12 +138,14 @@ pub struct WallClock {
 impl WallClock {
     /// The lower median, in microseconds, of the voting primaries' clocks, or of all clocks if none votes.
     pub fn lower_median(clocks: impl IntoIterator<Item = Self>) -> Option<u64> {
-        let mut clocks: Vec<Self> = clocks.into_iter().collect();
-        if clocks.iter().any(|clock| clock.votes) {
-            clocks.retain(|clock| clock.votes);
-        }
-        clocks.sort_unstable_by_key(|clock| clock.micros);
-        clocks.get(clocks.len().saturating_sub(1) / 2).map(|clock| clock.micros)
+        // Every token is dated by this, so it must not allocate.
+        let mut clocks = clocks.into_iter().fuse();
+        let mut clocks: [Option<Self>; PRIMARIES] = std::array::from_fn(|_| clocks.next());
+        clocks.sort_unstable_by_key(|clock| clock.map(|clock| clock.micros));
+
+        let has_voter = clocks.iter().flatten().any(|clock| clock.votes);
+        let counted = || clocks.iter().flatten().filter(|clock| clock.votes || !has_voter);
+        counted().nth(counted().count().saturating_sub(1) / 2).map(|clock| clock.micros)
     }
 }
 
