@@ -147,11 +147,11 @@ impl Bootstrap {
         let (mut membership, node) = (state.proxies[proxy].clone(), self.node(proxy, letter));
         loop {
             let MarkerTask::Write { found, written } = membership.task(node, LATER, epoch) else { return None };
-            if written.incarnations == found.incarnations {
+            if (&written.marker, &written.members) != (&found.marker, &found.members) {
                 let stored = |marks| MemberKeys { incarnations: None, ..marks };
                 return (stored(found) == *there).then(|| stored(written));
             }
-            // No server is replaced here, so crash vectors would only multiply the states. Skip over their writes.
+            // No server is replaced here, so crash vectors and ages would only multiply the states. Skip over their writes.
             let _ = membership.admitted(node, &letter.to_string(), &observe(&written));
         }
     }
