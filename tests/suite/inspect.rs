@@ -206,16 +206,19 @@ async fn inspecting_a_free_lock_takes_few_commands() {
         // Each further link would add the commands that end its batches.
         let rig = Rig::direct(kind, 3, &[("links_per_primary", 1)]).await;
         let mut client = rig.proxy.connect().await;
-        for command in [&["RINSPECT", "free"][..], &["RBREAK", "free", "0123456789ab"]] {
+        // RBREAK reads the record twice, the second time from all members, and then the permits in four pages.
+        for (command, reads, batches) in
+            [(&["RINSPECT", "free"][..], 2, 1), (&["RBREAK", "free", "0123456789ab"], 8, 6)]
+        {
             let before = rig.fleet[0].commands_processed().await;
             for _ in 0..TIMES {
                 client.call(command).await;
             }
-            // Six reads in five batches, each of which ends with three more commands. One more allows for the probes.
+            // Each batch ends with three more commands. One more allows for the probes.
             let each = (rig.fleet[0].commands_processed().await - before) / TIMES;
-            // Dragonfly also gets two barriers in each batch, and one between the record's value and its ttl.
-            let barriers = if kind == Kind::Dragonfly { 5 * 2 + 1 } else { 0 };
-            assert!(each <= 6 + 5 * 3 + barriers + 1, "{kind}: {each} commands for {command:?}");
+            // Dragonfly also gets two barriers in each batch, and one between a record's value and its ttl.
+            let barriers = if kind == Kind::Dragonfly { batches * 2 + 2 } else { 0 };
+            assert!(each <= reads + batches * 3 + barriers + 1, "{kind}: {each} commands for {command:?}");
         }
     }
 }

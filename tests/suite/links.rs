@@ -303,8 +303,8 @@ async fn primary_that_does_not_read_delays_no_client() {
         rig.settled().await;
         for server in rig.fleet.iter() {
             // The tombstones of slow releases expire long before a lock would.
-            let is_empty = async || server.command(&["DBSIZE"]).await == Value::Integer(2);
-            eventually(is_empty, "only the marker and the record of the members to be left").await;
+            let is_empty = async || server.command(&["DBSIZE"]).await == Value::Integer(3);
+            eventually(is_empty, "only the marker, the members and the incarnations to be left").await;
         }
     }
 }

@@ -16,17 +16,19 @@ struct CommandCounts {
     delete: u64,
     publish: u64,
     get: u64,
+    scan: u64,
 }
 
 async fn command_counts(fleet: &Fleet) -> CommandCounts {
-    let mut sum = CommandCounts { set: 0, pttl: 0, delete: 0, publish: 0, get: 0 };
+    let mut sum = CommandCounts { set: 0, pttl: 0, delete: 0, publish: 0, get: 0, scan: 0 };
     for server in fleet.iter() {
-        let commands = ["set", "pttl", "delifeq", "delex", "evalsha", "publish", "get", "time", "role"];
-        let [set, pttl, delifeq, delex, evalsha, publish, get, time, probes] = server.calls_of(commands).await;
+        let commands = ["set", "pttl", "delifeq", "delex", "evalsha", "publish", "get", "time", "role", "scan"];
+        let [set, pttl, delifeq, delex, evalsha, publish, get, time, probes, scan] = server.calls_of(commands).await;
         sum.set += set - probes;
         sum.pttl += pttl;
         sum.delete += delifeq + delex + evalsha;
         sum.publish += publish;
+        sum.scan += scan;
         // Exclude the two GETs at the end of each batch, which follow a TIME, and the two of each probe.
         sum.get += get.saturating_sub(2 * time + 2 * probes);
     }
@@ -59,6 +61,7 @@ async fn serve(rig: &Rig, waiters: u64) -> (CommandCounts, Duration) {
         delete: after.delete - before.delete,
         publish: after.publish - before.publish,
         get: after.get.saturating_sub(before.get),
+        scan: after.scan - before.scan,
     };
     (command_counts, took)
 }
@@ -78,7 +81,9 @@ async fn primary_load_per_grant_is_independent_of_queue_length() {
                 command_counts.set >= 3 * waiters && command_counts.set <= most(waiters),
                 "{command_counts:?} in {took:?}"
             );
-            assert_eq!(command_counts.pttl, command_counts.set);
+            // A new proxy scans the keys once, and reads the ttl of the lock that it finds.
+            let ttl_reads = command_counts.set..=command_counts.set + command_counts.scan;
+            assert!(ttl_reads.contains(&command_counts.pttl), "{command_counts:?}");
             assert!(command_counts.delete <= most(waiters + 1), "{command_counts:?} in {took:?}");
             assert!(command_counts.publish <= most(0), "{command_counts:?} in {took:?}");
             assert!(command_counts.get <= command_counts.delete, "{command_counts:?}: only releases may use scripts");
