@@ -130,7 +130,8 @@ async fn only_the_first_key_of_a_modules_command_is_checked() {
     let relayed: [&[&str]; 3] = [
         &["JSON.MSET", "large", "$", &document, "small", "$", "1"],
         &["JSON.MGET", "small", &key, "$"],
-        &["JSON.MSET", "small", "$", "2", &key, "$", "3"],
+        // At the root path, Dragonfly would replace the shadow, as it would the lock on one server.
+        &["JSON.MSET", "small", "$", "2", &key, "$.field", "3"],
     ];
     for command in relayed {
         // A server without the module answers with its own error.
