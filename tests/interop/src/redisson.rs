@@ -72,7 +72,7 @@ pub(crate) fn failure(what: String, errors: &NamedTempFile) -> Failure {
     Failure { what, output: without_stacks.join("\n") }
 }
 
-/// Three primaries, an upstream and two proxies that adopt `lock:*`, with `moving:*` pending.
+/// Three primaries, an upstream and two proxies that adopt `lock:*`. With shadows, `moving:*` is pending.
 struct Servers {
     primaries: Fleet,
     upstream: Server,
@@ -85,7 +85,11 @@ impl Servers {
         let upstream = Server::start(Kind::any(), ServerOptions::default()).await;
         let options = stage::options(&primaries, &upstream.address());
         let options = options.set_all(&[("adopt", "lock:*"), ("adopt_overwrite", "false"), ("upstream_down", "auto")]);
-        let options = options.set("adopt_pending", "moving:*").set("adopt_shadows", scene != Scene::DeadUpstream);
+        let options = if scene == Scene::DeadUpstream {
+            options.set("adopt_shadows", false)
+        } else {
+            options.set("adopt_pending", "moving:*")
+        };
         let proxies =
             [Proxy::start(stage::binary(), options.clone()).await, Proxy::start(stage::binary(), options).await];
         Self { primaries, upstream, proxies }
